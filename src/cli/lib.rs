@@ -19,6 +19,7 @@
 //!    `ports` say where the node listens. `stop` and `supervision` handle signals and systemd.
 //! 3. `dev` runs a cluster of such processes.
 //! 4. `storage`, `log`, `security`, `backup` and `restore` work on directories and object stores.
+//!    `owner` checks whose directories they are.
 //! 5. `tests` runs the commands, also those of `tools`, against a node in the same process.
 
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
@@ -49,6 +50,7 @@ mod log;
 mod logging;
 mod machine;
 mod man;
+mod owner;
 mod ports;
 mod restore;
 mod security;

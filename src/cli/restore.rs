@@ -22,6 +22,7 @@ use self::missing::{damaged_records, excluded_records, fail_if_any, with_remedy}
 use super::backup::name_of;
 use super::backup::source::{Source, Wanted};
 use super::failure::Failure;
+use super::owner::OwnerCheck;
 use super::progress;
 use super::refusal::CONFLICT;
 use super::session::{self, Flags};
@@ -64,6 +65,8 @@ pub struct Arguments {
     cluster_id: Option<String>,
     #[command(flatten)]
     voter_flags: Voters,
+    #[command(flatten)]
+    owner: OwnerCheck,
     /// Only this topic: into a running cluster, or with --data-dir into a new one
     #[arg(long, value_name = "NAME", value_parser = topic_name)]
     topic: Option<String>,
@@ -100,6 +103,7 @@ pub fn run(arguments: &Arguments) -> Result<(), Failure> {
             || !arguments.broker_ids.is_empty()
             || arguments.cluster_id.is_some()
             || arguments.voter_flags.is_given()
+            || arguments.owner.ignore_owner
         {
             return Err(Failure::Usage(
                 "these flags are for a new cluster: with --topic, add --data-dir".to_owned(),
@@ -112,6 +116,8 @@ pub fn run(arguments: &Arguments) -> Result<(), Failure> {
             topic::restore(session, &reader, &stored, (old, new)).await
         });
     }
+
+    arguments.owner.check(&start)?;
     restore_node(arguments, start, names)
 }
 

@@ -20,7 +20,7 @@ use super::ports;
 use super::signals::StopSignals;
 use super::stop::first_signal;
 use super::supervision;
-use super::{banner, load, output};
+use super::{banner, load, output, owner};
 
 #[derive(Args, Clone, Debug, Default)]
 pub struct Arguments {
@@ -67,7 +67,8 @@ pub struct Arguments {
 pub fn run(arguments: &Arguments) -> Result<(), Failure> {
     let start = load::load(arguments)?;
     logging::start(arguments.log_format);
-    for warning in &start.warnings {
+    // A node that has run as root so far must still start.
+    for warning in start.warnings.iter().chain(&owner::warning(&start)) {
         warn!("{warning}");
     }
     let (runtime, env) = TokioEnv::with_new_runtime()

@@ -23,6 +23,7 @@ use ottla_storage::directory::meta_properties::{self, MetaProperties};
 use ottla_storage::directory::startup;
 
 use super::failure::Failure;
+use super::owner::OwnerCheck;
 use super::table::Printer;
 use super::{load, output, serve};
 
@@ -94,6 +95,8 @@ pub struct Format {
     /// The release of Kafka, 4.1 to 4.4, whose feature levels the cluster begins with [default: 4.4]
     #[arg(short, long, value_name = "VERSION", value_parser = release)]
     release_version: Option<MetadataRecord>,
+    #[command(flatten)]
+    owner: OwnerCheck,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -126,6 +129,8 @@ pub struct RecoverQuorum {
     /// Print where the metadata log ends, and leave the voters as they are
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    owner: OwnerCheck,
 }
 
 pub fn run(command: &Command) -> Result<(), Failure> {
@@ -171,6 +176,8 @@ fn format(arguments: &Format) -> Result<(), Failure> {
             "{path} is already formatted; --ignore-formatted skips it"
         )));
     }
+    arguments.owner.check(&start)?;
+
     let runtime = runtime()?;
     let env = DynEnv::new(TokioEnv::new(runtime.handle().clone()));
     let formatted = runtime
@@ -191,6 +198,9 @@ pub fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
 
 fn recover(arguments: &RecoverQuorum) -> Result<(), Failure> {
     let start = load_with(&arguments.configuration, None)?;
+    // A dry run opens the directories, too.
+    arguments.owner.check(&start)?;
+
     let runtime = runtime()?;
     let env = DynEnv::new(TokioEnv::new(runtime.handle().clone()));
     let stored = runtime.block_on(recover_quorum(&env, &start, arguments.dry_run));
@@ -320,6 +330,7 @@ mod tests {
         run(&Command::Format(Box::new(Format {
             add_scram: Vec::new(),
             release_version: None,
+            owner: OwnerCheck::default(),
             configuration: Configuration { config: None, define, data_dir: None },
             cluster_id: cluster_id.to_owned(),
             ignore_formatted,
@@ -363,7 +374,11 @@ mod tests {
         for path in [&missing, dir.path()] {
             let define = vec![format!("log.dirs={}", path.display())];
             let configuration = Configuration { config: None, define, data_dir: None };
-            let command = Command::RecoverQuorum(RecoverQuorum { configuration, dry_run: false });
+            let command = Command::RecoverQuorum(RecoverQuorum {
+                configuration,
+                dry_run: false,
+                owner: OwnerCheck::default(),
+            });
             let failure = run(&command).unwrap_err();
             assert_eq!(failure.code(), 65);
             assert!(failure.lines()[0].contains("no metadata records"), "{failure}");

@@ -26,3 +26,27 @@ fn a_command_goes_to_the_brokers_of_the_last_source_under_either_key() {
         }
     }
 }
+
+/// Only root can give a directory away, and only root is refused.
+#[test]
+fn root_writes_into_the_directory_of_another_user_only_if_it_says_so() {
+    const NOT_ALLOWED: i32 = 6;
+    const STRANGER: u32 = 54_321;
+
+    let machine = Machine::new();
+    let format = "storage format -t owned --data-dir home/data";
+    fs::create_dir(machine.path("home")).unwrap();
+    if std::os::unix::fs::chown(machine.path("home"), Some(STRANGER), None).is_err() {
+        machine.run(format);
+        return;
+    }
+
+    let restore = format!("restore --from {} --data-dir home/data", machine.store());
+    for command in [format, "storage recover-quorum --data-dir home/data", &restore] {
+        machine.try_run(command).fails(NOT_ALLOWED, "sudo -u '#54321'");
+    }
+    assert!(!machine.path("home/data").exists());
+
+    machine.run(&format!("{format} --ignore-owner"));
+    machine.run(&format!("{format} --ignore-formatted"));
+}
