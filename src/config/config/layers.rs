@@ -7,8 +7,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::option::{InvalidValue, Opt};
+use super::option::{InvalidValue, Opt, Problem};
 use super::per_listener::{PREFIX, is_same};
+use super::topic::{TOPIC_OPTIONS, fallbacks};
 
 /// Kafka's name for a layer, with the number that DescribeConfigs sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,13 +130,29 @@ impl Layers {
     /// The effective value, checked. `None` is Kafka's null.
     pub fn effective(&self, option: &'static Opt) -> Result<Option<String>, ConfigError> {
         let Some((source, text)) = self.values(option).into_iter().next() else { return Ok(None) };
-        let checked = option.check(text).map_err(|invalid| ConfigError {
-            invalid: Box::new(invalid),
-            place: self.place(option, source),
-            allowed: option.allowed(),
-            default: option.default_text().unwrap_or("not set"),
-        })?;
-        Ok(Some(checked))
+        match option.check(text) {
+            Ok(checked) => Ok(Some(checked)),
+            Err(InvalidValue { problem: Problem::Below(_), .. }) if self.is_hidden(option) => {
+                Ok(Some(text.trim().to_owned()))
+            }
+            Err(invalid) => Err(ConfigError {
+                invalid: Box::new(invalid),
+                place: self.place(option, source),
+                allowed: option.allowed(),
+                default: option.default_text().unwrap_or("not set"),
+            }),
+        }
+    }
+
+    /// Whether the same time is set in a finer unit, so that `option` never counts. A dynamic
+    /// value hides nothing, because it can be removed.
+    fn is_hidden(&self, option: &Opt) -> bool {
+        let chains = TOPIC_OPTIONS.iter().filter_map(|of_topics| of_topics.broker_name);
+        chains.map(fallbacks).any(|chain| {
+            let place = chain.iter().position(|&(name, unit)| name == option.name && unit > 1);
+            let finer = &chain[..place.unwrap_or(0)];
+            finer.iter().any(|(name, _)| self.startup.contains_key(*name))
+        })
     }
 
     fn place(&self, option: &Opt, source: Source) -> String {

@@ -257,4 +257,21 @@ mod tests {
         assert_eq!(retention(&[("log.retention.minutes", "2"), ("log.retention.ms", "5")]), 5);
         assert_eq!(retention(&[("log.retention.hours", "-1")]), -1);
     }
+
+    #[test]
+    fn a_time_that_a_finer_unit_hides_may_be_out_of_range() {
+        let is_valid =
+            |layers: &Layers| BROKER_OPTIONS.iter().all(|option| layers.effective(option).is_ok());
+        let zero_hours = ("log.retention.hours", "0");
+        let zero_minutes = ("log.retention.minutes", "0");
+
+        assert!(is_valid(&layers(&[zero_hours, ("log.retention.minutes", "10")])));
+        assert!(is_valid(&layers(&[zero_hours, zero_minutes, ("log.retention.ms", "5")])));
+        assert!(!is_valid(&layers(&[zero_minutes, ("log.retention.hours", "1")])));
+        assert!(!is_valid(&layers(&[("log.retention.hours", "x"), ("log.retention.ms", "5")])));
+
+        let mut dynamic = layers(&[zero_hours]);
+        dynamic.set_cluster(map(&[("log.retention.ms", "5")]));
+        assert!(!is_valid(&dynamic));
+    }
 }
