@@ -1,5 +1,6 @@
 //! Reads a record as `kcat -J` prints it.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
@@ -10,6 +11,8 @@ use serde::{Deserialize, Deserializer};
 
 use super::parse::Parsed;
 use crate::position::now_ms;
+
+const OWN_FIELDS: [&str; 4] = ["payload", "tstype", "ts", "broker"];
 
 /// Unknown fields are refused: kcat adds some if it has decoded a record, whose bytes are then lost.
 #[derive(Deserialize)]
@@ -30,13 +33,6 @@ struct Envelope {
     key: Option<RawString>,
     #[serde(deserialize_with = "Option::deserialize")]
     payload: Option<RawString>,
-}
-
-#[derive(Deserialize)]
-struct Shape {
-    #[serde(rename = "payload")]
-    _payload: IgnoredAny,
-    value: Option<IgnoredAny>,
 }
 
 /// kcat writes bytes that are not UTF-8 into a string as they are.
@@ -62,9 +58,11 @@ impl<'de> Deserialize<'de> for RawString {
     }
 }
 
-/// Whether the object has `payload` in the place of `value`.
-pub fn is_envelope(text: &[u8]) -> bool {
-    serde_json::from_slice::<Shape>(text).is_ok_and(|shape| shape.value.is_none())
+/// Whether the object has a field that only kcat writes, and no `value`. It fails for bad JSON,
+/// which has no form.
+pub fn is_envelope(text: &[u8]) -> Result<bool, serde_json::Error> {
+    let fields: BTreeMap<String, IgnoredAny> = serde_json::from_slice(text)?;
+    Ok(!fields.contains_key("value") && OWN_FIELDS.iter().any(|name| fields.contains_key(*name)))
 }
 
 pub fn parse(text: &[u8]) -> Result<Parsed, serde_json::Error> {

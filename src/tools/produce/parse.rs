@@ -118,7 +118,7 @@ impl Parser {
         };
         let input: JsonInput = match serde_json::from_slice(text) {
             Ok(input) => input,
-            Err(_) if kcat::is_envelope(text) => {
+            Err(_) if kcat::is_envelope(text).map_err(explain)? => {
                 let mut parsed = kcat::parse(text).map_err(explain)?;
                 parsed.record.headers.extend(self.headers.iter().cloned());
                 return Ok(parsed);
@@ -171,6 +171,8 @@ mod tests {
             (r#"{"value":"a"} {"value":"b"}"#, "trailing characters at column 15"),
             (r#"{"payload":"p","value_schema_id":1}"#, "unknown field `value_schema_id`"),
             (r#"{"payload":"p","headers":["a"]}"#, "in turn"),
+            (r#"{"tstype":"create","payload":"cut o"#, "EOF while parsing a string"),
+            (r#"{"tstype":"create","key":"k"}"#, "missing field `payload`"),
             ("{", "one object a line"),
             (r#"[null,null,0,0,"k","v",null]"#, "not a JSON object"),
         ] {
