@@ -50,3 +50,18 @@ fn root_writes_into_the_directory_of_another_user_only_if_it_says_so() {
     machine.run(&format!("{format} --ignore-owner"));
     machine.run(&format!("{format} --ignore-formatted"));
 }
+
+#[test]
+fn a_mistake_in_a_chaos_run_is_named() {
+    const USAGE: i32 = 2;
+
+    let machine = Machine::new();
+    let refusal = machine.try_run("chaos run --output invoices --output or/ders -- /bin/true");
+    assert!(!refusal.stderr.contains("invoices"), "{refusal:?}");
+    refusal.fails(USAGE, "the topic 'or/ders' is not created");
+
+    for format in [r#""1""#, "1.0"] {
+        fs::write(machine.path("plan.json"), format!(r#"{{"format": {format}}}"#)).unwrap();
+        machine.try_run("chaos replay plan.json").fails(USAGE, "must be a whole number");
+    }
+}

@@ -164,7 +164,8 @@ impl Plan {
             |why: &dyn std::fmt::Display| format!("it is no plan of `ottla chaos run`: {why}");
         let json: serde_json::Value =
             serde_json::from_str(text).map_err(|error| not_a_plan(&error))?;
-        match json["format"].as_u64() {
+        let format = json.get("format").ok_or_else(|| not_a_plan(&"it has no `format`"))?;
+        match format.as_u64() {
             Some(FORMAT) => {}
             Some(other) => {
                 return Err(format!(
@@ -172,7 +173,11 @@ impl Plan {
                      that has saved it, or search again with `ottla chaos run`"
                 ));
             }
-            None => return Err(not_a_plan(&"it has no `format`")),
+            None => {
+                return Err(not_a_plan(&format!(
+                    "`format` must be a whole number, such as {FORMAT}"
+                )));
+            }
         }
 
         let plan: Plan = serde_json::from_str(text).map_err(|error| not_a_plan(&error))?;

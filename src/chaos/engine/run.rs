@@ -9,7 +9,6 @@ use ottla_admin::{self as admin, transactions};
 use ottla_base::types::Instant;
 use ottla_os::TokioEnv;
 use ottla_protocol::records::record::Record;
-use ottla_tools::escape::quoted;
 use ottla_tools::failure::Failure;
 use ottla_tools::refusal::OrFail;
 
@@ -155,9 +154,7 @@ impl<'a> Run<'a> {
         let testbed = Testbed::start(env, &shape, setup.ids(), find_process).await?;
 
         let topics = &setup.input_topics() | &setup.output_topics();
-        let names = Vec::from_iter(topics.iter().map(quoted)).join(", ");
-        let feeder = testbed.create_topics(&topics, setup.partitions).await;
-        let feeder = feeder.or_fail(&format!("the topics {names} are not created"))?;
+        let feeder = testbed.create_topics(&topics, setup.partitions).await?;
 
         let began = testbed.admin.now();
         Ok(Run {

@@ -9,7 +9,7 @@ use ottla_base::types::ProducerId;
 use ottla_client::client::consumer::{ConsumedRecord, Consumer};
 use ottla_client::client::producer::batch::Outcome;
 use ottla_client::client::producer::{Producer, ProducerOptions};
-use ottla_client::client::{Topic, offsets};
+use ottla_client::client::{Client, Topic, offsets};
 use ottla_os::TokioEnv;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::end_txn_request::EndTxnRequest;
@@ -23,7 +23,10 @@ use ottla_protocol::messages::produce_request::{
 };
 use ottla_protocol::records::build::{self, BatchBuilder, BatchOptions, NewRecord};
 use ottla_protocol::wire::Text;
+use ottla_tools::escape::quoted;
+use ottla_tools::failure::Failure;
 use ottla_tools::position::now_ms;
+use ottla_tools::refusal::{OrFail, not_done};
 
 use super::Testbed;
 use crate::engine::plan::Input;
@@ -48,12 +51,17 @@ impl Testbed {
         &self,
         names: &BTreeSet<&str>,
         partitions: u32,
-    ) -> Result<Feeder, Error> {
+    ) -> Result<Feeder, Failure> {
         let mut client = self.client.duplicate();
         for name in names {
-            let id = client.create_topic(name, partitions as i32, &[]).await?;
+            let created = client.create_topic(name, partitions as i32, &[]).await;
+            let id = created.map_err(|error| not_created(name, error.into()))?;
             self.relay.with(|proxy| proxy.name_topic(id, name));
         }
+        self.start_feeder(client).await.or_fail("the input cannot be written")
+    }
+
+    async fn start_feeder(&self, client: Client<TokioEnv>) -> Result<Feeder, Error> {
         self.coordinator(GROUP_KEY).await?;
         self.coordinator(TRANSACTION_KEY).await?;
 
@@ -304,4 +312,16 @@ fn batches(wave: &[Input]) -> Vec<InputBatch> {
         batches[at].bytes += bytes;
     }
     batches
+}
+
+/// The cluster is new, so a name that it refuses is a mistake of the user.
+fn not_created(name: &str, error: Error) -> Failure {
+    let what = format!("the topic {} is not created", quoted(name));
+    if error.is(ErrorCode::InvalidTopicException) {
+        return Failure::Usage(format!(
+            "{what}: a name has up to 249 letters, digits, dots, underscores and hyphens, and \
+             differs from the others in more than '.' and '_'"
+        ));
+    }
+    not_done(&what, error)
 }
