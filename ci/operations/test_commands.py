@@ -133,7 +133,7 @@ def test_a_file_of_topics_is_applied_once_and_a_mistake_changes_nothing(either, 
     assert "cannot have fewer" in ottla(either, "apply", "-f", file, code=4).stderr
 
 
-def test_apply_asks_before_it_deletes_records_or_moves_keys(broker, tmp_path):
+def test_apply_warns_in_a_pipeline_when_it_deletes_records_or_moves_keys(broker, tmp_path):
     topic = unique("state")
     file = tmp_path / "topics.toml"
 
@@ -142,9 +142,9 @@ def test_apply_asks_before_it_deletes_records_or_moves_keys(broker, tmp_path):
         return ottla(broker, "apply", "-f", file, code=code)
 
     apply("compact", 1, code=0)
-    assert "delete records" in apply("delete", 1, code=2).stderr
-    assert "other partitions" in apply("compact", 2, code=2).stderr
-    assert "as the file says" in apply("compact", 1, code=0).stdout
+    assert "other partitions" in apply("compact", 2, code=0).stderr
+    assert "delete records" in apply("delete", 2, code=0).stderr
+    assert "as the file says" in apply("delete", 2, code=0).stdout
 
 
 def test_bench_measures_and_leaves_nothing_and_top_shows_the_load(either):

@@ -22,7 +22,7 @@ use super::config::{self, Changes};
 use super::failure::Failure;
 use super::refusal::{CHECK_FAILED, CONFLICT, OrFail, Tally, check, failed};
 use super::session::{Caution, Flags, Session};
-use super::{freshness, progress};
+use super::{freshness, output, progress};
 
 mod file;
 
@@ -37,8 +37,9 @@ The file:
   replication_factor = 3
   config = { retention.ms = \"7d\", cleanup.policy = \"compact\" }
 
-An option that a listed topic has and the file lacks is removed. The command asks before that,
-before a change that may delete records, and before it adds partitions to a compacted topic.";
+An option that a listed topic has and the file lacks is removed, after a question or with --yes.
+On a terminal the command also asks before a change that may delete records, and before it adds
+partitions to a compacted topic. In a pipeline it warns of these.";
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = EXAMPLES)]
@@ -118,8 +119,16 @@ pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failu
         questions.push(format!("Remove {}?", plural(removed, "option")));
     }
 
-    let caution =
-        Caution { yes: arguments.caution.yes || questions.is_empty(), ..arguments.caution };
+    // A pipeline has named its changes in the file. An option that the file lacks may be an
+    // oversight, so its removal always needs a confirmation.
+    let Caution { yes, dry_run } = arguments.caution;
+    if !session.is_interactive && removed == 0 && !yes && !dry_run {
+        for question in questions.drain(..) {
+            output::warn(&format!("{question} Going on, because this is not a terminal"));
+        }
+    }
+
+    let caution = Caution { yes: yes || questions.is_empty(), dry_run };
     let mut tally = Tally::default();
     if caution.proceeds(&session, &questions.join(" "))? {
         for step in progress::items(steps.len() as u64).wrap_iter(steps.iter()) {

@@ -65,3 +65,21 @@ fn a_mistake_in_a_chaos_run_is_named() {
         machine.try_run("chaos replay plan.json").fails(USAGE, "must be a whole number");
     }
 }
+
+#[test]
+fn in_a_pipeline_apply_warns_of_a_shorter_retention_and_removes_no_option_unasked() {
+    let machine = Machine::with_open_node("");
+    let apply = |options: &str| {
+        let file = format!("[topics.orders]\nconfig = {{ {options} }}\n");
+        fs::write(machine.path("topics.toml"), file).unwrap();
+        machine.try_run("apply -f topics.toml")
+    };
+    apply(r#"retention.ms = "7d""#).succeeds();
+
+    let shortened = apply(r#"retention.ms = "3d""#);
+    assert!(shortened.stderr.contains("delete records"), "{shortened:?}");
+    shortened.succeeds();
+
+    apply("").fails(2, "--yes");
+    assert!(machine.run("config get --topic orders --json").contains("259200000"));
+}
