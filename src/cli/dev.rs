@@ -17,7 +17,7 @@ use ottla_os::sys::NATIVE;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::layout::{Layout, Node};
+use self::layout::{Layout, Node, Registry};
 use super::failure::Failure;
 use super::output;
 use super::signals::StopSignals;
@@ -59,6 +59,9 @@ pub struct Arguments {
     /// With TLS, SCRAM and ACLs, as `ottla security init` sets them up; each node uses a third port
     #[arg(long)]
     pub secure: bool,
+    /// Serve no schema registry, so that port 8081 stays free for another one
+    #[arg(long, conflicts_with_all = ["chaos", "command"])]
+    pub no_schema_registry: bool,
     /// Set an option on all nodes, by Kafka's name
     #[arg(short = 'D', value_name = "KEY=VALUE")]
     pub define: Vec<String>,
@@ -159,6 +162,9 @@ fn announce(layout: &Layout, processes: &[Process], bootstrap: &str) -> Result<(
     let registries = urls("schema_registry_url");
     if !registries.is_empty() {
         text += &format!("  schema.registry.url={}\n", registries.join(","));
+    }
+    if let Registry::PortTaken(port) = layout.registry {
+        text += &format!("  no schema registry, because port {port} is taken\n");
     }
     if let Some(dir) = layout.security_dir() {
         text += &format!(

@@ -40,9 +40,41 @@ pub struct Layout {
     pub cluster_id: String,
     pub is_fresh: bool,
     pub nodes: Vec<Node>,
+    pub registry: Registry,
     /// 0 if the ports were drawn.
     requested_port: u16,
     security: Option<Setup>,
+}
+
+/// Whether the nodes serve the schema registry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Registry {
+    On,
+    Off,
+    /// The program on the port is likely the registry that the user's clients are meant to use.
+    PortTaken(u16),
+    /// `-D` decides.
+    Defined,
+}
+
+impl Registry {
+    fn choose(arguments: &Arguments) -> Result<Registry, Failure> {
+        let is_defined =
+            arguments.define.iter().any(|option| option.starts_with(schemas::LISTENER));
+        let port = arguments.port.checked_sub(FIRST_REGISTRY_BELOW);
+
+        match (arguments.no_schema_registry, is_defined) {
+            (true, true) => Err(Failure::Usage(format!(
+                "--no-schema-registry contradicts -D {}: leave one out",
+                schemas::LISTENER
+            ))),
+            (true, false) => Ok(Registry::Off),
+            (false, true) => Ok(Registry::Defined),
+            (false, false) => {
+                Ok(port.filter(|&port| !is_free(port)).map_or(Registry::On, Registry::PortTaken))
+            }
+        }
+    }
 }
 
 /// One node, and where its files are.
@@ -102,6 +134,7 @@ impl Layout {
             return Err(Failure::Data(line));
         }
         let count = node_count(&dir, arguments.nodes)?;
+        let registry = Registry::choose(arguments)?;
         // A cluster that is secure stays so.
         let was_secure = dir.join(SECURITY_DIR).exists();
         let is_secure = arguments.secure || was_secure;
@@ -127,6 +160,7 @@ impl Layout {
             cluster_id,
             is_fresh,
             nodes,
+            registry,
             requested_port: arguments.port,
             security: None,
         };
@@ -185,12 +219,12 @@ impl Layout {
             // A developer's group has few members, and they come at once.
             ("group.initial.rebalance.delay.ms", "0".to_owned()),
         ];
-        let registry_below =
-            if node.id == 1 { FIRST_REGISTRY_BELOW } else { OTHER_REGISTRIES_BELOW };
-        for (name, below) in [("http.listener", HTTP_BELOW), (schemas::LISTENER, registry_below)] {
-            if !define.iter().any(|option| option.starts_with(name)) {
-                own.push((name, node.http_address(self.requested_port, below)));
-            }
+        if !define.iter().any(|option| option.starts_with("http.listener")) {
+            own.push(("http.listener", node.http_address(self.requested_port, HTTP_BELOW)));
+        }
+        if self.registry == Registry::On {
+            let below = if node.id == 1 { FIRST_REGISTRY_BELOW } else { OTHER_REGISTRIES_BELOW };
+            own.push((schemas::LISTENER, node.http_address(self.requested_port, below)));
         }
         own.extend(security::replication_options(self.nodes.len()));
         if let Some(setup) = &self.security {
@@ -288,6 +322,7 @@ mod tests {
             data_dir: dir.join("cluster"),
             port: 0,
             secure: false,
+            no_schema_registry: false,
             define,
             chaos: None,
             command: vec![],
@@ -332,5 +367,22 @@ mod tests {
         let said = first_port(port - 1, 2).unwrap_err().to_string();
         assert!(said.starts_with("port ") && said.ends_with("0 draws free ones"), "{said}");
         assert_eq!(first_port(65_000, 600).unwrap_err().code(), 78);
+    }
+
+    #[test]
+    fn the_registry_stays_off_if_its_port_is_taken_or_to_be_left_free() {
+        let dir = tempfile::tempdir().unwrap();
+        let usual = arguments(dir.path(), Some(1));
+        let has_registry = |arguments: &Arguments| {
+            let options = Layout::prepare(arguments).unwrap().nodes[0].properties();
+            fs::read_to_string(options).unwrap().contains(schemas::LISTENER)
+        };
+        assert!(has_registry(&usual));
+        assert!(!has_registry(&Arguments { no_schema_registry: true, ..usual.clone() }));
+
+        let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let port = taken.local_addr().unwrap().port();
+        let beside_it = Arguments { port: port + FIRST_REGISTRY_BELOW, ..usual };
+        assert_eq!(Registry::choose(&beside_it).unwrap(), Registry::PortTaken(port));
     }
 }
