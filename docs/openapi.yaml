@@ -153,14 +153,15 @@ paths:
       parameters:
         - &topic { name: topic, in: query, required: true, schema: *string }
         - *partition
-        - &from { name: from, in: query, description: "start, end, an offset, -N, or @ and milliseconds since 1970. Without it, the newest `limit` matches; a count, and a download without a limit, read all.", schema: *string }
+        - &from { name: from, in: query, description: "start, end, an offset, -N, or @ and milliseconds since 1970. Without it, a search goes from the newest matches back, and a download has the newest `limit`; a count, and a download without a limit, read all.", schema: *string }
         - &where { name: filter, in: query, description: Words or an expression of docs/search.md., schema: *string }
         - &countBy { name: count_by, in: query, description: "An expression. Matches are counted by its value, and not returned.", schema: *string }
         - &uncommitted { name: uncommitted, in: query, description: Also the records of open and aborted transactions., schema: &boolean { type: boolean } }
         - &decode { name: decode, in: query, description: "Keys and values with a schema, integers and the records of internal topics are filtered and returned as JSON, too.", schema: *boolean }
         - { name: follow, in: query, description: The search has no end., schema: *boolean }
         - { name: skip_ahead, in: query, description: "With follow: if more than `limit` records are new, only the newest matches are returned.", schema: *boolean }
-        - { name: limit, in: query, description: The most records of this step., schema: { type: integer, minimum: 1, maximum: 1000, default: 100 } }
+        - { name: limit, in: query, description: "The most records of this step. Without page_size, the search then goes on while records remain.", schema: { type: integer, minimum: 1, maximum: 1000, default: 100 } }
+        - { name: page_size, in: query, description: "The search ends after so many of the newest matches, and gives `older`. Without it and without limit, it ends after 100. It excludes from, count_by and follow.", schema: { type: integer, minimum: 1, maximum: 1000 } }
         - { name: field_bytes, in: query, description: "Keys, values and headers are cut after so many bytes.", schema: { type: integer, maximum: 1048576, default: 2048 } }
       requestBody:
         required: true

@@ -247,9 +247,13 @@ impl Console {
                 }
                 ("POST", "options/preview") => json(options::preview(cluster, body(request)?)),
                 ("POST", "records") => json(records::produce(cluster, body(request)?)),
-                ("POST", "search") => {
-                    json(search::serve(cluster, &self.searches, query.read()?, body(request)?))
-                }
+                ("POST", "search") => json(search::serve(
+                    cluster,
+                    &self.searches,
+                    query.read()?,
+                    query.read()?,
+                    body(request)?,
+                )),
                 ("GET", "export") => {
                     Box::pin(export::serve(cluster, &self.exports, query.read()?, query.read()?))
                 }

@@ -82,3 +82,32 @@ fn the_console_of_a_secure_node_needs_a_login_and_acts_as_its_user() {
     machine.http("DELETE /api/session", &[&cookie], "").json();
     machine.http("GET /api/topics", &[&cookie], "").refuses(401, "log in first");
 }
+
+#[test]
+fn a_search_with_a_limit_goes_on_while_records_remain_and_one_with_a_page_size_ends() {
+    let machine = Machine::with_open_node("");
+    machine.pipe("a\nb\nc\nd\ne\n", "produce orders").succeeds();
+    let offsets = |query: &str| {
+        let request = format!("POST /api/search?topic=orders&{query}");
+        let mut offsets = Vec::new();
+        let mut cursor = json!(null);
+        loop {
+            let step =
+                machine.http(&request, &[JSON], &json!({"cursor": cursor}).to_string()).json();
+            let records = step["records"].as_array().unwrap();
+            assert!(records.len() <= 2, "{step}");
+            offsets.extend(records.iter().map(|record| record["offset"].as_i64().unwrap()));
+
+            cursor = step["cursor"].clone();
+            if cursor.is_null() {
+                offsets.sort_unstable();
+                return offsets;
+            }
+        }
+    };
+
+    assert_eq!(offsets("limit=2"), [0, 1, 2, 3, 4]);
+    assert_eq!(offsets("limit=2&page_size=3"), [2, 3, 4]);
+    let forward = "POST /api/search?topic=orders&from=start&page_size=3";
+    machine.http(forward, &[JSON], "{}").refuses(400, "page_size");
+}

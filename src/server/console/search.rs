@@ -57,6 +57,12 @@ pub(super) struct Selection {
 }
 
 #[derive(Deserialize)]
+pub(super) struct PageSize {
+    /// The search ends after so many of the newest matches, and offers the older ones.
+    page_size: Option<usize>,
+}
+
+#[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Continuation {
     cursor: Option<Cursor>,
@@ -135,6 +141,7 @@ pub(super) async fn serve(
     cluster: &Cluster,
     searches: &Budget,
     selection: Selection,
+    PageSize { page_size }: PageSize,
     Continuation { cursor }: Continuation,
 ) -> Outcome<Step> {
     let spender = cluster.spender();
@@ -156,9 +163,11 @@ pub(super) async fn serve(
 
     let ends_ms = cluster.backend.now_ms() + RESPONSE_MS;
     let mut search = Search::new(cluster, selection).await?;
+    search.selection.check_page_size(page_size)?;
+    let wanted = page_size.unwrap_or(limit);
     match cursor {
-        Some(cursor) => search.resume(cursor, limit).await,
-        None => search.find_ranges(Some(limit), Then::OfferOlder).await?,
+        Some(cursor) => search.resume(cursor, wanted).await,
+        None => search.find_ranges(Some(wanted), Then::OfferOlder).await?,
     }
     search.replace_done_ranges();
 
@@ -169,7 +178,28 @@ pub(super) async fn serve(
             break;
         }
     }
+
+    // `limit` is the size of a step, so by itself it ends no search.
+    if let Some(older) = &search.older
+        && search.selection.limit.is_some()
+        && page_size.is_none()
+    {
+        search.cursor = older.clone();
+    }
     Ok(search.into_step(is_idle))
+}
+
+impl Selection {
+    fn check_page_size(&self, page_size: Option<usize>) -> Outcome<()> {
+        let has_pages = self.from.is_none() && self.count_by.is_none() && !self.follow;
+        if page_size.is_some_and(|size| !has_pages || !(1..=RECORDS_MAX).contains(&size)) {
+            let line = format!(
+                "page_size is from 1 to {RECORDS_MAX}, and excludes from, count_by and follow"
+            );
+            return Err(Problem::invalid(line));
+        }
+        Ok(())
+    }
 }
 
 impl Search {
@@ -252,7 +282,7 @@ impl Search {
         let record = |found: &Found| {
             Record::new(found, self.uncommitted.get(&(found.partition, found.offset)).copied())
         };
-        let goes_on = !self.is_done();
+        let goes_on = !self.is_done() || self.cursor.backward.is_some();
 
         Step {
             records: self.records.iter().map(record).collect(),

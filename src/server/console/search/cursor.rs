@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::newest::{Newest, Pass};
 use crate::api::console::scan::Range;
 
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 pub(super) struct Cursor {
     pub now_ms: i64,
     /// Those that were read last are at the end.
@@ -25,14 +25,14 @@ pub(super) struct Cursor {
     pub backward: Option<Backward>,
 }
 
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 pub(super) struct Backward {
     pub newest: Newest,
     pub then: Then,
 }
 
 /// What comes after the page.
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 pub(super) enum Then {
     OfferOlder,
     /// For a file: the places of the whole page are gathered first, so that it has each partition in order.

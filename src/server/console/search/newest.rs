@@ -18,7 +18,7 @@ const MATCHES_MAX: usize = 20_000;
 const PARTITION_MATCHES_MAX: usize = 256;
 
 /// It comes back from a client, so no number in it is trusted.
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 pub(super) struct Newest {
     /// What the page still lacks.
     pub wanted: usize,
@@ -35,7 +35,7 @@ pub(super) enum Pass {
     Deliver,
 }
 
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 struct Backlog {
     start: i64,
     /// The matches from here on are in `matches`, or delivered.

@@ -100,6 +100,7 @@ export function useSearch(selection: Query, round: number): Search {
     const { signal } = (running.current = new AbortController());
     const isForward = !!selection.from && !selection.follow;
     const pausesAt = isForward && !selection.count_by ? from.totals.matched + BATCH : Infinity;
+    const page_size = selection.from || selection.follow || selection.count_by ? undefined : NEWEST;
     // A tail from an earlier position first reads up to the end.
     let isLive = !selection.from || selection.from === "end";
     let now: Results = { ...from, state: "running" };
@@ -109,7 +110,7 @@ export function useSearch(selection: Query, round: number): Search {
       const skip_ahead = isLive && !!selection.follow && !selection.count_by;
       let rests = true;
       try {
-        const path = withQuery("search", { ...selection, skip_ahead, limit });
+        const path = withQuery("search", { ...selection, skip_ahead, limit, page_size });
         const step = await call<Body<"Step">>("POST", path, { cursor: now.cursor }, signal);
         now = add(now, step);
         isLive ||= step.is_idle && step.warnings.length === 0;
