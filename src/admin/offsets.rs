@@ -97,15 +97,22 @@ pub async fn find(
     ids: &BTreeSet<PartitionId>,
     timestamp: i64,
 ) -> Result<Found, Error> {
-    let mut names = Vec::from_iter(ids.iter().map(|(topic, _)| topic));
-    names.dedup();
-    let names = Vec::from_iter(names.into_iter().cloned());
+    find_among(admin, ids, timestamp, &topics_of(admin, ids).await?).await
+}
 
+/// As `find`, for a caller that has just got the topics from `cluster::metadata`.
+pub(crate) async fn find_among(
+    admin: &Admin,
+    ids: &BTreeSet<PartitionId>,
+    timestamp: i64,
+    known: &[MetadataResponseTopic],
+) -> Result<Found, Error> {
+    let mut refreshed = None;
     let mut retries = admin.retries();
     let mut attempts = 1;
     loop {
-        let topics = cluster::metadata(admin, Some(&names)).await?.topics;
-        let leaders = leaders_of(ids, &topics);
+        let topics = refreshed.as_deref().unwrap_or(known);
+        let leaders = leaders_of(ids, topics);
 
         let mut found = list(admin, &leaders, timestamp, Isolation::ReadUncommitted).await;
         if found.error.is_none() || attempts == ATTEMPTS_MAX || !retries.pause().await {
@@ -117,8 +124,21 @@ pub async fn find(
                 .extend(deleted.filter_map(|topic| topic.name.as_ref().map(Text::to_string)));
             return Ok(found);
         }
+
         attempts += 1;
+        refreshed = Some(topics_of(admin, ids).await?);
     }
+}
+
+async fn topics_of(
+    admin: &Admin,
+    ids: &BTreeSet<PartitionId>,
+) -> Result<Vec<MetadataResponseTopic>, Error> {
+    let mut names = Vec::from_iter(ids.iter().map(|(topic, _)| topic));
+    names.dedup();
+
+    let names = Vec::from_iter(names.into_iter().cloned());
+    Ok(cluster::metadata(admin, Some(&names)).await?.topics)
 }
 
 /// `topics` are sorted, as `cluster::metadata` gives them.

@@ -6,10 +6,11 @@ use super::description::{self, Group, Member};
 use super::progress::{self, ByTopic, Progress};
 use super::{Kind, Listed};
 use crate::client::fetch::{EARLIEST, LATEST};
-use crate::cluster::PartitionId;
+use crate::cluster::{self, PartitionId};
 use crate::env::erased::Boxed;
 use crate::offsets::Offsets;
 use crate::protocol::error::ErrorCode;
+use crate::protocol::messages::metadata_response::MetadataResponseTopic;
 use crate::protocol::wire::Text;
 use crate::types::cold::ColdSort;
 use crate::words::{examples, plural};
@@ -18,6 +19,8 @@ use crate::{Admin, Error, join_all, offsets};
 pub mod beginnings;
 
 const GROUPS_PER_REQUEST: usize = 200;
+/// No topic has a longer name.
+const TOPIC_NAME_LEN_MAX: usize = 249;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
@@ -89,6 +92,25 @@ impl GroupLag {
             });
         }
         GroupLag { group, topics }
+    }
+
+    /// The leader of a classic group may assign anything. The partitions of a topic that the
+    /// metadata does not describe stay, with an unknown lag.
+    fn drop_absent(&mut self, known: &[MetadataResponseTopic]) {
+        self.topics.retain(|name, partitions| {
+            let Some(topic) = find_topic(known, name) else { return false };
+            match ErrorCode::from_code(topic.error_code) {
+                Some(ErrorCode::None) => {
+                    let existing = 0..topic.partitions.len() as i32;
+                    partitions.retain(|partition| existing.contains(&partition.index));
+                    !partitions.is_empty()
+                }
+                Some(ErrorCode::UnknownTopicOrPartition | ErrorCode::InvalidTopicException) => {
+                    false
+                }
+                _ => true,
+            }
+        });
     }
 
     /// With their topics, in order.
@@ -203,10 +225,16 @@ async fn read_one(admin: &Admin, name: &str) -> Result<GroupLag, Error> {
 }
 
 /// Fills in the offsets of the logs, and the lags. The ends are read last, so no commit has passed them.
-async fn measure(admin: &Admin, groups: Vec<&mut GroupLag>) -> Result<(), Error> {
-    let uncommitted = ids_of(&groups, |partition| partition.progress.offset.is_none());
-    let starts = offsets::find(admin, &uncommitted, EARLIEST).await?;
-    let ends = offsets::find(admin, &ids_of(&groups, |_| true), LATEST).await?;
+async fn measure(admin: &Admin, mut groups: Vec<&mut GroupLag>) -> Result<(), Error> {
+    let known = cluster::metadata(admin, Some(&topic_names(&groups))).await?.topics;
+    for group in &mut groups {
+        group.drop_absent(&known);
+    }
+
+    let uncommitted = ids_of(&groups, &known, |partition| partition.progress.offset.is_none());
+    let starts = offsets::find_among(admin, &uncommitted, EARLIEST, &known).await?;
+    let all = ids_of(&groups, &known, |_| true);
+    let ends = offsets::find_among(admin, &all, LATEST, &known).await?;
 
     let starts_by_topic = by_topic(&starts.offsets);
     let ends_by_topic = by_topic(&ends.offsets);
@@ -232,8 +260,28 @@ async fn measure(admin: &Admin, groups: Vec<&mut GroupLag>) -> Result<(), Error>
     Ok(())
 }
 
-/// Many groups read the same partitions, so a name is neither copied nor compared for each of their offsets.
-fn ids_of(groups: &[&mut GroupLag], is_wanted: fn(&PartitionLag) -> bool) -> BTreeSet<PartitionId> {
+fn topic_names(groups: &[&mut GroupLag]) -> Vec<String> {
+    let mut names = BTreeSet::new();
+    names.extend(groups.iter().flat_map(|group| group.topics.keys()));
+    names.into_iter().filter(|name| name.len() <= TOPIC_NAME_LEN_MAX).map(Text::to_string).collect()
+}
+
+/// `known` is sorted, as `cluster::metadata` gives it.
+fn find_topic<'a>(
+    known: &'a [MetadataResponseTopic],
+    name: &str,
+) -> Option<&'a MetadataResponseTopic> {
+    let place = known.binary_search_by(|topic| topic.name.as_deref().cmp(&Some(name)));
+    Some(&known[place.ok()?])
+}
+
+/// Only the partitions that the metadata confirms. Many groups read the same ones, so a name is
+/// neither copied nor compared for each of their offsets.
+fn ids_of(
+    groups: &[&mut GroupLag],
+    known: &[MetadataResponseTopic],
+    is_wanted: fn(&PartitionLag) -> bool,
+) -> BTreeSet<PartitionId> {
     let mut topics = BTreeMap::<&str, BTreeSet<i32>>::new();
     for (topic, partitions) in groups.iter().flat_map(|group| &group.topics) {
         let wanted = partitions.iter().filter(|partition| is_wanted(partition));
@@ -242,7 +290,8 @@ fn ids_of(groups: &[&mut GroupLag], is_wanted: fn(&PartitionLag) -> bool) -> BTr
 
     let mut ids = BTreeSet::new();
     for (topic, indexes) in topics {
-        ids.extend(indexes.into_iter().map(|index| (topic.to_owned(), index)));
+        let count = find_topic(known, topic).map_or(0, |found| found.partitions.len() as i32);
+        ids.extend(indexes.range(0..count).map(|&index| (topic.to_owned(), index)));
     }
     ids
 }
@@ -285,5 +334,29 @@ mod tests {
         assert_eq!(both(Some(12), None, Some(10)), [Some(0), Some(-2)]);
         assert_eq!(both(Some(7), Some(4), None), [None, None]);
         assert_eq!(both(None, None, Some(10)), [None, None]);
+    }
+
+    #[test]
+    fn partitions_that_do_not_exist_have_no_row_and_hidden_ones_are_not_asked_for() {
+        let names = ["gone", "hidden", "orders", "unnamed"];
+        let assignment = names.map(|name| (name.into(), vec![-1, 0, 1])).into();
+        let members = vec![Member { assignment, ..Member::default() }];
+        let mut lag = GroupLag::new(Group { members, ..Group::default() }, ByTopic::new());
+        let topic = |name: &str, code: ErrorCode, count| MetadataResponseTopic {
+            name: Some(Text::new(name)),
+            error_code: code.code(),
+            partitions: vec![Default::default(); count],
+            ..MetadataResponseTopic::default()
+        };
+        let known = [
+            topic("gone", ErrorCode::UnknownTopicOrPartition, 0),
+            topic("hidden", ErrorCode::TopicAuthorizationFailed, 0),
+            topic("orders", ErrorCode::None, 1),
+        ];
+
+        lag.drop_absent(&known);
+        let rows = Vec::from_iter(lag.partitions().map(|(topic, row)| (topic, row.index)));
+        assert_eq!(rows, [("hidden", -1), ("hidden", 0), ("hidden", 1), ("orders", 0)]);
+        assert_eq!(ids_of(&[&mut lag], &known, |_| true), [("orders".to_owned(), 0)].into());
     }
 }
