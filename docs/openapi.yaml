@@ -334,7 +334,7 @@ components:
         value: { type: [number, "null"] }
   responses:
     Problem:
-      description: One line for the user. 401 without a login, 403 without a right, 429 above a limit, 503 while a node is away
+      description: One line for the user. 401 without a login, 403 without a right, 409 for a conflict or a result that is too large, 429 above a limit, 503 while a node is away
       content: { application/json: { schema: { type: object, required: [error], properties: { error: *string } } } }
     Done: { description: Done, content: { application/json: { schema: { type: object } } } }
     Session:

@@ -11,6 +11,11 @@ use crate::protocol::wire::{EncodeError, Text};
 use crate::types::address::format_address;
 use crate::types::cold::ColdSort;
 
+/// What a topic takes in a request, and in the broker that serves it.
+const NAMED_TOPIC_BYTES: usize = 512;
+/// A `PartitionId` has its own copy of the name, and an operation keeps several for each partition.
+const NAME_COPIES: usize = 8;
+
 /// A topic and the index of one of its partitions.
 pub type PartitionId = (String, i32);
 
@@ -97,7 +102,14 @@ pub async fn active_ids(admin: &Admin) -> Result<Vec<i32>, Error> {
 
 /// The named topics, or all that the user may see, in the order of names and indexes. A topic may have an error.
 pub async fn metadata(admin: &Admin, names: Option<&[String]>) -> Result<MetadataResponse, Error> {
+    admin.charge(names.map_or(0, <[String]>::len) * NAMED_TOPIC_BYTES)?;
     let mut response = admin.ask(None, &metadata_request(names)).await?;
+
+    let name_bytes = response
+        .topics
+        .iter()
+        .map(|topic| topic.name.as_deref().unwrap_or_default().len() * topic.partitions.len());
+    admin.charge(NAME_COPIES * name_bytes.sum::<usize>())?;
 
     response.topics.cold_sort_by(|one, other| one.name.cmp(&other.name));
     for topic in &mut response.topics {

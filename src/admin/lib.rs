@@ -9,6 +9,8 @@
 //! - What a broker did not answer is unknown in the result, and never empty or zero.
 //! - A request is retried only if it is safe to repeat, and only within the [`Limits`].
 //! - Every request is sent in the name of one user, so the brokers apply that user's ACLs.
+//! - The console runs this code inside a node, on what users have stored. Whatever can grow to many
+//!   times the size of a response is charged first ([`Admin::charge`]).
 //!
 //! # The way through the files
 //!
@@ -44,6 +46,7 @@ use crate::env::clock::Clock;
 use crate::env::erased::Boxed;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::{Request, Text};
+use crate::security::budget::ConsoleMemory;
 use crate::types::cold::ColdCollect;
 use crate::types::{Instant, NodeId};
 
@@ -160,6 +163,16 @@ pub trait Transport: Send + Sync {
     fn now(&self) -> Instant;
     fn wall_ms(&self) -> i64;
     fn sleep(&self, time: Duration) -> Boxed<'_, ()>;
+
+    /// Takes memory from the bound of the operation. A command has its own process, and no bound.
+    fn charge(&self, _bytes: usize) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// For a batch of records, when decompressed.
+    fn batch_bytes_max(&self) -> usize {
+        ConsoleMemory::of_user(true).batch
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -223,6 +236,12 @@ impl Admin {
 
     pub async fn sleep(&self, time: Duration) {
         self.transport.sleep(time).await;
+    }
+
+    /// To be called before so much memory is taken. The transport charges for each response and for
+    /// a few copies of it by itself.
+    pub fn charge(&self, bytes: usize) -> Result<(), Error> {
+        self.transport.charge(bytes)
     }
 
     /// Sends a request that only reads, once, to `node` or to any broker.

@@ -174,7 +174,8 @@ impl Survey<'_> {
     }
 
     fn known<T>(&mut self, part: &str, result: Result<T, Error>) -> Option<T> {
-        let what = format!("queue '{}' is shown without {part}", self.name);
+        // Each partition may have a gap, and the name of a group may have 32 KiB.
+        let what = format!("queue '{:.255}' is shown without {part}", self.name);
         result.map_err(|error| self.gaps.push(Gap { what, error })).ok()
     }
 }

@@ -133,6 +133,8 @@ pub struct ClientInfo {
     refused_batches: Mutex<produce::refusals::Refusals>,
     /// It never changes: a second login must be that of the same principal.
     principal: Principal,
+    /// Set for a console, which keeps the whole response in memory.
+    response_bytes_max: Option<usize>,
 }
 
 impl ClientInfo {
@@ -147,6 +149,7 @@ impl ClientInfo {
             share_sessions,
             refused_batches: Mutex::default(),
             principal,
+            response_bytes_max: None,
         }
     }
 
@@ -358,6 +361,7 @@ impl ReceivedRequest {
                 let mut encoder = ResponseEncoder::new(api, version, correlation_id);
                 encoder.throttle_time_ms =
                     self.ctx.meter.as_ref().map_or(0, |it| it.throttle_time_ms());
+                encoder.bytes_max = self.ctx.client.response_bytes_max;
                 Ok((self.ctx, request, encoder))
             }
             Err(error) => Err(RequestError::InvalidRequest { api, version, error }),
@@ -375,17 +379,28 @@ struct ResponseEncoder {
     metadata_end: i64,
     /// The least pause that the response names.
     throttle_time_ms: i32,
+    bytes_max: Option<usize>,
 }
 
 impl ResponseEncoder {
     fn new(api: ApiKey, version: i16, correlation_id: i32) -> ResponseEncoder {
-        ResponseEncoder { api, version, correlation_id, metadata_end: -1, throttle_time_ms: 0 }
+        ResponseEncoder {
+            api,
+            version,
+            correlation_id,
+            metadata_end: -1,
+            throttle_time_ms: 0,
+            bytes_max: None,
+        }
     }
 
     /// `file_slices` fill the placeholders that `response` leaves for records.
     fn encode<A: Message>(self, response: &A, file_slices: Vec<FileSlice>) -> Response {
-        let ResponseEncoder { api, version, correlation_id, metadata_end, throttle_time_ms } = self;
-        let mut writer = Writer::with_throttle_time(throttle_time_ms);
+        let ResponseEncoder {
+            api, version, correlation_id, metadata_end, throttle_time_ms, ..
+        } = self;
+        let mut writer =
+            Writer::with_throttle_time(throttle_time_ms).with_copied_bytes_max(self.bytes_max);
         let header = ResponseHeader { correlation_id, metadata_end };
         match frame::encode_response(&mut writer, api, version, header, response) {
             Ok(encoded) => Response::Send(EncodedResponse {

@@ -116,10 +116,18 @@ pub fn decode_response<R: Request>(
     frame: Bytes,
     version: i16,
 ) -> Result<(ResponseHeader, R::Response), DecodeError> {
-    let mut r = Reader::new(frame);
-    let header = ResponseHeader::decode(&mut r, R::API.response_header_version(version))?;
-    let response = R::Response::decode(&mut r, version)?;
-    r.finish()?;
+    read_response::<R>(&mut Reader::new(frame), version)
+}
+
+/// As `decode_response`, with the memory budget of `reader`.
+#[doc(hidden)]
+pub fn read_response<R: Request>(
+    reader: &mut Reader,
+    version: i16,
+) -> Result<(ResponseHeader, R::Response), DecodeError> {
+    let header = ResponseHeader::decode(reader, R::API.response_header_version(version))?;
+    let response = R::Response::decode(reader, version)?;
+    reader.finish()?;
     Ok((header, response))
 }
 

@@ -3,7 +3,9 @@
 //! Each handler sends Kafka's requests in the name of its user (`cluster`), so ACLs, quotas and the audit log apply
 //! as on a Kafka port. The layer is not generic: it reaches its node through `Backend`.
 //! **Invariant.** No handler runs before `guard` and `http/gate` have passed its request.
+//! **Invariant.** What a request keeps is charged to its bound (`memory`).
 
+use std::io;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -15,6 +17,7 @@ use serde::de::DeserializeOwned;
 
 use self::cluster::Cluster;
 use self::guard::Guard;
+use self::memory::Account;
 use self::parameters::Parameters;
 use self::problem::{Outcome, Problem};
 use self::sessions::{Proof, Sessions, User};
@@ -34,6 +37,7 @@ mod cluster;
 mod export;
 mod groups;
 pub(crate) mod guard;
+mod memory;
 mod options;
 mod overview;
 mod page;
@@ -59,6 +63,8 @@ const FILES: [(&str, &str, &str); 4] = [
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
     connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'";
+/// The response to a change is smaller, and so is never refused after the change was made.
+const JSON_BYTES_FREE: usize = 64 << 10;
 
 /// The node of a console.
 pub(crate) trait Backend: Send + Sync {
@@ -125,6 +131,7 @@ pub(crate) struct Console {
     requests: Budget,
     searches: Budget,
     exports: Budget,
+    charged: Arc<Account>,
 }
 
 impl Console {
@@ -136,6 +143,7 @@ impl Console {
             requests: Budget::new(budget::CONSOLE_REQUESTS),
             searches: Budget::new(budget::CONSOLE_SEARCHES),
             exports: Budget::new(budget::CONSOLE_DOWNLOADS),
+            charged: Arc::default(),
         }
     }
 
@@ -180,7 +188,7 @@ impl Console {
         }
         let user = user.ok_or_else(|| Problem::new(StatusCode::UNAUTHORIZED, "log in first"))?;
 
-        let cluster = Cluster::new(backend.clone(), &user, request.peer.ip());
+        let cluster = Cluster::new(backend.clone(), &user, request.peer.ip(), self.charged.clone());
         let spender = cluster.spender();
         let _turn = self
             .requests
@@ -206,6 +214,9 @@ impl Console {
         let ignored = query.check_all_known()?;
 
         let mut response = handler.await?;
+        if only_reads {
+            cluster.memory.check()?;
+        }
         warn(&mut response, ignored);
         Ok(response)
     }
@@ -216,75 +227,78 @@ impl Console {
         request: &Request,
         query: &mut Parameters<'_>,
     ) -> Outcome<Handler<'a>> {
-        let handler: Handler<'a> =
-            match (request.head.method.as_str(), &request.path()["/api/".len()..]) {
-                ("GET", "overview") => json(overview::describe(cluster)),
-                ("GET", "traffic") => json(overview::traffic(cluster)),
-                ("GET", "brokers") => json(brokers::list(cluster)),
-                ("GET", "broker/options") => json(options::of_broker(cluster, query.read()?)),
-                ("PATCH", "broker/options") => {
-                    json(options::alter_broker(cluster, query.read()?, body(request)?))
-                }
-                ("GET", "reassignments") => json(brokers::reassignments(cluster, query.read()?)),
-                ("GET", "topics") => json(topics::list(cluster, query.read()?)),
-                ("POST", "topics") => json(topics::create(cluster, body(request)?)),
-                ("GET", "topic") => json(topics::describe(cluster, query.read()?, query.read()?)),
-                ("PATCH", "topic") => json(topics::alter(cluster, query.read()?, body(request)?)),
-                ("DELETE", "topic") => json(topics::delete(cluster, query.read()?)),
-                ("GET", "topic/options") => json(topics::options(cluster, query.read()?)),
-                ("GET", "topic/summary") => json(topics::summary(cluster, query.read()?)),
-                ("GET", "topic/trim") => json(trim::preview(cluster, query.read()?)),
-                ("POST", "topic/trim") => {
-                    json(trim::delete(cluster, query.read()?, body(request)?))
-                }
-                ("GET", "tiers") => json(store::tiers(cluster, query.read()?)),
-                ("GET", "backup") => json(store::backup(cluster)),
-                ("GET", "queues") => json(queues::list(cluster, query.read()?)),
-                ("GET", "queue") => json(queues::describe(cluster, query.read()?, query.read()?)),
-                ("GET", "queue/options") => json(queues::options(cluster, query.read()?)),
-                ("PATCH", "queue/options") => {
-                    json(queues::alter(cluster, query.read()?, body(request)?))
-                }
-                ("POST", "options/preview") => json(options::preview(cluster, body(request)?)),
-                ("POST", "records") => json(records::produce(cluster, body(request)?)),
-                ("POST", "search") => json(search::serve(
-                    cluster,
-                    &self.searches,
-                    query.read()?,
-                    query.read()?,
-                    body(request)?,
-                )),
-                ("GET", "export") => {
-                    Box::pin(export::serve(cluster, &self.exports, query.read()?, query.read()?))
-                }
-                ("GET", "overview/lag") => json(groups::overview(cluster)),
-                ("GET", "topic/groups") => {
-                    json(groups::of_topic(cluster, query.read()?, query.read()?))
-                }
-                ("GET", "groups") => json(groups::list(cluster, query.read()?)),
-                ("GET", "group") => {
-                    json(groups::details::describe(cluster, query.read()?, query.read()?))
-                }
-                ("DELETE", "group") => json(groups::delete(cluster, query.read()?)),
-                ("GET", "group/members") => {
-                    json(groups::details::members(cluster, query.read()?, query.read()?))
-                }
-                ("POST", "group/preview") => json(groups::reset(cluster, body(request)?, false)),
-                ("POST", "group/reset") => json(groups::reset(cluster, body(request)?, true)),
-                ("GET", "schemas") => json(schemas::list(cluster, query.read()?)),
-                ("GET", "schema") => json(schemas::describe(cluster, query.read()?, query.read()?)),
-                ("POST", "schema/check") => json(schemas::check(cluster, body(request)?)),
-                ("GET", "transactions") => json(transactions::list(cluster, query.read()?)),
-                ("GET", "users") => json(access::users(cluster, query.read()?)),
-                ("PUT", "users") => json(access::set_user(cluster, body(request)?)),
-                ("DELETE", "users") => json(access::delete_user(cluster, query.read()?)),
-                ("GET", "acls") => json(access::acls(cluster, query.read()?)),
-                ("POST", "acls") => json(access::add_acl(cluster, body(request)?)),
-                ("DELETE", "acls") => json(access::delete_acl(cluster, query.read()?)),
-                ("GET", "quotas") => json(access::quotas(cluster, query.read()?)),
-                ("PUT", "quotas") => json(access::set_quota(cluster, body(request)?)),
-                _ => return Err(Problem::not_found("the API has no such method and path")),
-            };
+        let reply = Responder(cluster);
+        let path = &request.path()["/api/".len()..];
+        let handler: Handler<'a> = match (request.head.method.as_str(), path) {
+            ("GET", "overview") => reply.json(overview::describe(cluster)),
+            ("GET", "traffic") => reply.json(overview::traffic(cluster)),
+            ("GET", "brokers") => reply.json(brokers::list(cluster)),
+            ("GET", "broker/options") => reply.json(options::of_broker(cluster, query.read()?)),
+            ("PATCH", "broker/options") => {
+                reply.json(options::alter_broker(cluster, query.read()?, body(request)?))
+            }
+            ("GET", "reassignments") => reply.json(brokers::reassignments(cluster, query.read()?)),
+            ("GET", "topics") => reply.json(topics::list(cluster, query.read()?)),
+            ("POST", "topics") => reply.json(topics::create(cluster, body(request)?)),
+            ("GET", "topic") => reply.json(topics::describe(cluster, query.read()?, query.read()?)),
+            ("PATCH", "topic") => reply.json(topics::alter(cluster, query.read()?, body(request)?)),
+            ("DELETE", "topic") => reply.json(topics::delete(cluster, query.read()?)),
+            ("GET", "topic/options") => reply.json(topics::options(cluster, query.read()?)),
+            ("GET", "topic/summary") => reply.json(topics::summary(cluster, query.read()?)),
+            ("GET", "topic/trim") => reply.json(trim::preview(cluster, query.read()?)),
+            ("POST", "topic/trim") => {
+                reply.json(trim::delete(cluster, query.read()?, body(request)?))
+            }
+            ("GET", "tiers") => reply.json(store::tiers(cluster, query.read()?)),
+            ("GET", "backup") => reply.json(store::backup(cluster)),
+            ("GET", "queues") => reply.json(queues::list(cluster, query.read()?)),
+            ("GET", "queue") => reply.json(queues::describe(cluster, query.read()?, query.read()?)),
+            ("GET", "queue/options") => reply.json(queues::options(cluster, query.read()?)),
+            ("PATCH", "queue/options") => {
+                reply.json(queues::alter(cluster, query.read()?, body(request)?))
+            }
+            ("POST", "options/preview") => reply.json(options::preview(cluster, body(request)?)),
+            ("POST", "records") => reply.json(records::produce(cluster, body(request)?)),
+            ("POST", "search") => reply.json(search::serve(
+                cluster,
+                &self.searches,
+                query.read()?,
+                query.read()?,
+                body(request)?,
+            )),
+            ("GET", "export") => {
+                Box::pin(export::serve(cluster, &self.exports, query.read()?, query.read()?))
+            }
+            ("GET", "overview/lag") => reply.json(groups::overview(cluster)),
+            ("GET", "topic/groups") => {
+                reply.json(groups::of_topic(cluster, query.read()?, query.read()?))
+            }
+            ("GET", "groups") => reply.json(groups::list(cluster, query.read()?)),
+            ("GET", "group") => {
+                reply.json(groups::details::describe(cluster, query.read()?, query.read()?))
+            }
+            ("DELETE", "group") => reply.json(groups::delete(cluster, query.read()?)),
+            ("GET", "group/members") => {
+                reply.json(groups::details::members(cluster, query.read()?, query.read()?))
+            }
+            ("POST", "group/preview") => reply.json(groups::reset(cluster, body(request)?, false)),
+            ("POST", "group/reset") => reply.json(groups::reset(cluster, body(request)?, true)),
+            ("GET", "schemas") => reply.json(schemas::list(cluster, query.read()?)),
+            ("GET", "schema") => {
+                reply.json(schemas::describe(cluster, query.read()?, query.read()?))
+            }
+            ("POST", "schema/check") => reply.json(schemas::check(cluster, body(request)?)),
+            ("GET", "transactions") => reply.json(transactions::list(cluster, query.read()?)),
+            ("GET", "users") => reply.json(access::users(cluster, query.read()?)),
+            ("PUT", "users") => reply.json(access::set_user(cluster, body(request)?)),
+            ("DELETE", "users") => reply.json(access::delete_user(cluster, query.read()?)),
+            ("GET", "acls") => reply.json(access::acls(cluster, query.read()?)),
+            ("POST", "acls") => reply.json(access::add_acl(cluster, body(request)?)),
+            ("DELETE", "acls") => reply.json(access::delete_acl(cluster, query.read()?)),
+            ("GET", "quotas") => reply.json(access::quotas(cluster, query.read()?)),
+            ("PUT", "quotas") => reply.json(access::set_quota(cluster, body(request)?)),
+            _ => return Err(Problem::not_found("the API has no such method and path")),
+        };
         Ok(handler)
     }
 
@@ -317,8 +331,37 @@ fn ok(value: &impl Serialize) -> Response {
     message::json(StatusCode::OK, value)
 }
 
-fn json<'a, T: Serialize>(work: impl Future<Output = Outcome<T>> + Send + 'a) -> Handler<'a> {
-    Box::pin(async move { work.await.map(|value| ok(&value)) })
+/// Makes the responses to one request.
+#[derive(Clone, Copy)]
+struct Responder<'a>(&'a Cluster);
+
+impl<'a> Responder<'a> {
+    fn json<T: Serialize>(self, work: impl Future<Output = Outcome<T>> + Send + 'a) -> Handler<'a> {
+        Box::pin(async move {
+            let value = work.await?;
+
+            // Escapes can make a text six times as long, and its buffer grows by copying.
+            let mut length = Length(0);
+            if serde_json::to_writer(&mut length, &value).is_ok() && length.0 > JSON_BYTES_FREE {
+                self.0.memory.charge(2 * length.0)?;
+            }
+            Ok(ok(&value))
+        })
+    }
+}
+
+/// Counts the bytes that are written.
+struct Length(usize);
+
+impl io::Write for Length {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0 += bytes.len();
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 fn body<T: DeserializeOwned>(request: &Request) -> Outcome<T> {

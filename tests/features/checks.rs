@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::harness::Machine;
+use super::harness::{Machine, OPEN_ACLS};
 use crate::single_broker::harness::eventually;
 
 const NO_ANSWER: i32 = 5;
@@ -41,10 +41,6 @@ fn a_broker_that_does_not_answer_the_operator_is_judged_by_the_metadata() {
     assert!(refusal.stdout.contains("under_min_isr"), "{refusal:?}");
     refusal.fails(CHECK_FAILED, "must not be stopped");
 }
-
-/// All clients are the same user here, who may do everything but see the topics that it denies.
-const OPEN_ACLS: &str = "-D allow.everyone.if.no.acl.found=true \
-    -D authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
 
 fn hide(machine: &Machine, topic: &str) {
     machine.run(&format!("acl deny --user ANONYMOUS --operation describe --topic {topic}"));

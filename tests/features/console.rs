@@ -1,8 +1,13 @@
 //! The API of the web console, its guard and its login.
 
+use ottla::client::group::assignor::encode_assignment;
+use ottla::protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
+use ottla::protocol::messages::sync_group_request::{SyncGroupRequest, SyncGroupRequestAssignment};
+use ottla::protocol::wire::Text;
 use serde_json::json;
 
-use super::harness::{ADMIN, Machine};
+use super::harness::{ADMIN, Machine, OPEN_ACLS};
+use crate::single_broker::harness::eventually;
 
 const JSON: &str = "Content-Type: application/json";
 const CREATE: &str = "POST /api/topics";
@@ -110,4 +115,59 @@ fn a_search_with_a_limit_goes_on_while_records_remain_and_one_with_a_page_size_e
     assert_eq!(offsets("limit=2&page_size=3"), [2, 3, 4]);
     let forward = "POST /api/search?topic=orders&from=start&page_size=3";
     machine.http(forward, &[JSON], "{}").refuses(400, "page_size");
+}
+
+/// Joins a classic group alone, and as its leader takes these partitions.
+fn assign(machine: &Machine, group: &str, topic: &str, partitions: u32) {
+    let mut wire = machine.connect();
+    let protocols = vec![JoinGroupRequestProtocol { name: "range".into(), ..Default::default() }];
+    let join = JoinGroupRequest {
+        group_id: Text::new(group),
+        session_timeout_ms: 300_000,
+        rebalance_timeout_ms: 300_000,
+        protocol_type: "consumer".into(),
+        protocols,
+        ..JoinGroupRequest::default()
+    };
+    let joined = wire.call(&join, 2);
+    assert_eq!(joined.error_code, 0);
+
+    let assignment = encode_assignment(&[(topic.to_owned(), (0..partitions).collect())].into());
+    let own = SyncGroupRequestAssignment {
+        member_id: joined.member_id.clone(),
+        assignment: assignment.unwrap(),
+    };
+    let sync = SyncGroupRequest {
+        group_id: Text::new(group),
+        generation_id: joined.generation_id,
+        member_id: joined.member_id,
+        assignments: vec![own],
+        ..SyncGroupRequest::default()
+    };
+    assert_eq!(wire.call(&sync, 1).error_code, 0);
+}
+
+#[test]
+fn a_group_that_is_too_large_for_a_request_fails_its_own_page_and_no_other() {
+    let machine =
+        Machine::with_open_node(&format!("{OPEN_ACLS} -D group.initial.rebalance.delay.ms=0"));
+    machine.pipe("one\n", "produce orders").succeeds();
+    machine.run("group seek billing --topic orders --to start");
+    assign(&machine, "long-name", &"x".repeat(30_000), 20_000);
+    assign(&machine, "many", "orders", 230_000);
+
+    // The pages of an operator have room for both groups.
+    assert_eq!(machine.get("/api/overview/lag").json()["lag"], 2);
+    assert_eq!(machine.get("/api/group?name=long-name").json()["partitions"]["total"], 0);
+    assert_eq!(machine.get("/api/group?name=many").json()["partitions"]["total"], 1);
+
+    machine.run("acl deny --user ANONYMOUS --operation describe --cluster");
+    eventually("the user is no operator", || machine.get("/api/traffic").status == 403);
+    machine.get("/api/group?name=many").refuses(409, "48 MiB");
+    let groups = machine.get("/api/groups").json();
+    assert_eq!(groups["items"][0]["lag"], 1);
+    assert!(
+        groups["warnings"][0].as_str().unwrap().contains("many (this is too large"),
+        "{groups}"
+    );
 }

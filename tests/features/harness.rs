@@ -17,6 +17,10 @@ use crate::single_broker::process::Process;
 /// The flag with which a command logs in to a secure node as its super user.
 pub const ADMIN: &str = "--command-config security/admin.properties";
 
+/// Flags of a node whose clients may do everything with a resource until it has an ACL.
+pub const OPEN_ACLS: &str = "-D allow.everyone.if.no.acl.found=true \
+    -D authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+
 /// Each partition of an internal topic takes time to create.
 const FEW_PARTITIONS: &str = "-D offsets.topic.num.partitions=1 \
     -D share.coordinator.state.topic.num.partitions=1";

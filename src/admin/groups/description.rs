@@ -20,6 +20,9 @@ use crate::protocol::messages::{
 use crate::protocol::wire::Text;
 use crate::{Admin, Error, check};
 
+/// What a partition of a streams member takes, if it is the only one of its topic.
+const INPUT_PARTITION_BYTES: usize = 128;
+
 /// The partitions of each topic, in order.
 pub type Assignment = BTreeMap<Text, Vec<i32>>;
 
@@ -103,7 +106,8 @@ pub(super) async fn describe_at(
     let groups: Vec<Result<Group, Error>> = match kind {
         Kind::Classic => {
             let request = DescribeGroupsRequest { groups: group_ids, ..Default::default() };
-            admin.call(node, &request).await?.groups.into_iter().map(read_classic).collect()
+            let groups = admin.call(node, &request).await?.groups;
+            groups.into_iter().map(|group| read_classic(admin, group)).collect()
         }
         Kind::Consumer => {
             let request = ConsumerGroupDescribeRequest { group_ids, ..Default::default() };
@@ -128,7 +132,7 @@ pub(super) async fn describe_at(
         .collect()
 }
 
-fn read_classic(group: classic::DescribedGroup) -> Result<Group, Error> {
+fn read_classic(admin: &Admin, group: classic::DescribedGroup) -> Result<Group, Error> {
     check(group.error_code, None)?;
     // Older brokers have this state for a group that does not exist.
     if group.group_state == "Dead" {
@@ -137,8 +141,14 @@ fn read_classic(group: classic::DescribedGroup) -> Result<Group, Error> {
 
     // Only consumers have an assignment with a known format. It is empty during a rebalance.
     let has_consumers = group.protocol_type == Kind::Consumer.name();
+    if has_consumers {
+        let costs = group.members.iter().map(|member| decoding_cost(&member.member_assignment));
+        admin.charge(costs.sum())?;
+    }
+
     let members = group.members.into_iter().map(|member| {
-        let topics = decode_assignment(&member.member_assignment).ok().filter(|_| has_consumers);
+        let assigned = Some(&member.member_assignment).filter(|_| has_consumers);
+        let topics = assigned.and_then(|assigned| decode_assignment(assigned).ok());
         let topics = topics.into_iter().flatten().map(|(topic, indexes)| {
             (Text::from(topic), Vec::from_iter(indexes.into_iter().map(|index| index as i32)))
         });
@@ -159,6 +169,16 @@ fn read_classic(group: classic::DescribedGroup) -> Result<Group, Error> {
         members: members.collect(),
         ..Group::default()
     })
+}
+
+/// An assignment begins with its version and its number of topics. A topic takes six bytes at least,
+/// and far more once it is decoded.
+fn decoding_cost(assignment: &[u8]) -> usize {
+    const TOPIC_BYTES: usize = 256;
+
+    let count = assignment.get(2..).and_then(<[u8]>::first_chunk);
+    let topics = count.map_or(0, |count| u32::from_be_bytes(*count) as usize);
+    topics.min(assignment.len() / 6) * TOPIC_BYTES
 }
 
 fn read_consumer(group: consumer::DescribedGroup) -> Result<Group, Error> {
@@ -222,6 +242,9 @@ async fn read_streams(admin: &Admin, group: &streams::DescribedGroup) -> Result<
     let topics = cluster::metadata(admin, Some(&names)).await?.topics;
 
     let inputs = Inputs::of(group);
+    let partitions: usize = group.members.iter().map(|member| inputs.partitions_max(member)).sum();
+    admin.charge(partitions.saturating_mul(INPUT_PARTITION_BYTES))?;
+
     let members = group.members.iter().cloned().map(|member| Member {
         assignment: inputs.partitions(&member, &topics),
         id: member.member_id,

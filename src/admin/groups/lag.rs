@@ -65,6 +65,13 @@ impl Rule {
 }
 
 impl GroupLag {
+    /// An assigned partition takes four bytes in a response. Its row is sorted with a copy of it.
+    fn charged(admin: &Admin, group: Group, progress: ByTopic) -> Result<GroupLag, Error> {
+        let assigned = group.members.iter().flat_map(|member| member.assignment.values());
+        admin.charge(assigned.map(Vec::len).sum::<usize>() * 2 * size_of::<PartitionLag>())?;
+        Ok(GroupLag::new(group, progress))
+    }
+
     fn new(group: Group, progress: ByTopic) -> GroupLag {
         let mut topics = BTreeMap::<Text, Vec<PartitionLag>>::new();
         for (topic, partitions) in progress {
@@ -191,7 +198,7 @@ async fn read_many(admin: &Admin, coordinator: i32, kind: Kind, names: Vec<Text>
         };
         for group in groups {
             if let Some(progress) = found.remove(group.name.as_str()) {
-                lags.insert(group.name.clone(), Ok(GroupLag::new(group, progress)));
+                lags.insert(group.name.clone(), GroupLag::charged(admin, group, progress));
             }
         }
     }
@@ -221,7 +228,7 @@ async fn read_many(admin: &Admin, coordinator: i32, kind: Kind, names: Vec<Text>
 async fn read_one(admin: &Admin, name: &str) -> Result<GroupLag, Error> {
     let group = description::describe(admin, name).await?;
     let progress = progress::read(admin, &group).await?;
-    Ok(GroupLag::new(group, progress))
+    GroupLag::charged(admin, group, progress)
 }
 
 /// Fills in the offsets of the logs, and the lags. The ends are read last, so no commit has passed them.

@@ -21,6 +21,8 @@ use crate::{Admin, Error, acls};
 const TOPIC_OPTION: &str = "errors.deadletterqueue.topic.name";
 const NEWEST_MAX: usize = 50;
 const REASON_BYTES_MAX: usize = 512;
+/// The memory that the journal keeps for each byte of an entry.
+const JOURNAL_GROWTH: usize = 8;
 
 #[derive(Serialize)]
 pub struct Letters {
@@ -100,6 +102,7 @@ impl Letters {
             let all = logs.range(&entries)?;
             journal.check_start(all.start)?;
             logs.read(&entries, all, &mut |entry| {
+                admin.charge(JOURNAL_GROWTH * entry.record.size_bytes())?;
                 journal.apply(&entry)?;
                 Ok(ControlFlow::Continue(()))
             })

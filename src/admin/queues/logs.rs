@@ -14,7 +14,6 @@ use crate::protocol::records::batch::Batch;
 use crate::types::{Instant, Offset};
 use crate::{Admin, Error, check, only};
 
-const DECOMPRESSED_BYTES_MAX: usize = 128 << 20;
 /// Often the first record is enough.
 const FIRST_FETCH_BYTES: u32 = 1;
 const FETCH_BYTES: u32 = 1 << 20;
@@ -92,7 +91,7 @@ impl<'a> Logs<'a> {
         wanted: &Range<i64>,
         visit: &mut Visit<'_>,
     ) -> Result<ControlFlow<()>, Error> {
-        for record in batch.records(DECOMPRESSED_BYTES_MAX) {
+        for record in batch.records(self.admin.transport.batch_bytes_max()) {
             let record = record.map_err(CallError::from)?;
             let consumed = ConsumedRecord {
                 topic: topic.as_str().into(),

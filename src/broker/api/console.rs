@@ -15,7 +15,7 @@ use self::scan::decoding::Decodings;
 use self::scan::{Depth, Details, ScanRequest, Scanned};
 use super::offloaded::poll_offloaded;
 use super::private_table::{self, PrivateCall};
-use super::{ClientInfo, EncodedResponse, ListenerInfo, Response, Stage, meter};
+use super::{ClientInfo, EncodedResponse, ListenerInfo, RequestError, Response, Stage, meter};
 use crate::broker::Broker;
 use crate::broker::console::Sample;
 use crate::client::envelope::{Caller, LENGTH_BYTES};
@@ -30,10 +30,11 @@ use crate::partition::next_record::NextRecord;
 use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::frame::RequestFrame;
+use crate::protocol::wire::EncodeError;
 use crate::protocol::wire::writer::Chunk;
 use crate::schema::rest;
 use crate::security::acl::Operation;
-use crate::security::budget::Spender;
+use crate::security::budget::{ConsoleMemory, Spender};
 use crate::tiers::tiering::usage::{BackupStatus, Usage};
 use crate::types::Offset;
 use crate::types::cold::ColdCollect;
@@ -46,6 +47,9 @@ pub(super) const MARK: &[u8] = b"\xff\xffconsole1";
 
 /// The core is offered to others after each read.
 const READ_BYTES_MAX: u64 = 128 << 10;
+
+/// A console keeps a description in several forms, so a larger one would not fit into its request.
+const DESCRIPTION_GROWTH: usize = 6;
 
 /// What a console sends. Nothing else may be sent in the name of another principal.
 const APIS: &[ApiKey] = &[
@@ -162,7 +166,7 @@ pub async fn serve(broker: &Arc<Broker>, caller: &Caller, call: Call) -> Result<
                     broker.env().clock().now(),
                 )?;
             }
-            let (response, pause_ms) = respond(broker, caller, frame).await?;
+            let (response, pause_ms) = respond(broker, caller, api, frame).await?;
             return Ok(Reply { pause_ms, answer: Answer::Kafka(Frame(response)) });
         }
         Call::Scan(request) => return scan::serve(broker, caller, request, Depth::Plain).await,
@@ -216,21 +220,46 @@ fn tiers(broker: &Broker, access: &Access) -> Result<BTreeMap<String, Usage>, Er
         .cold_collect())
 }
 
+fn memory_of(broker: &Broker, caller: &Caller) -> ConsoleMemory {
+    let access = broker.access(&caller.principal(), caller.address, "Console");
+    ConsoleMemory::of_user(access.allows_cluster(Operation::Describe))
+}
+
 /// Serves a request as if it had come on a connection of `caller`. Returns the response and its pause.
+/// The error for a response above the caller's bound is MESSAGE_TOO_LARGE.
 async fn respond(
     broker: &Arc<Broker>,
     caller: &Caller,
+    api: ApiKey,
     frame: Bytes,
 ) -> Result<(Bytes, i32), ErrorCode> {
     // Every broker has this listener, so Metadata names all of them.
     let name = broker.settings().config.inter_broker_listener().into();
     let listener = ListenerInfo { name, role: ListenerRole::Client };
-    let client = ClientInfo::new((caller.address, 0).into(), listener, caller.principal());
+    let memory = memory_of(broker, caller);
+    let bytes_max = match api {
+        ApiKey::Fetch => memory.answer,
+        _ => memory.answer.min(memory.request / DESCRIPTION_GROWTH),
+    };
+    let mut client = ClientInfo::new((caller.address, 0).into(), listener, caller.principal());
+    client.response_bytes_max = Some(bytes_max);
+
     let mut stage = super::handle(broker.clone(), Arc::new(client), frame);
     poll_fn(|cx| stage.poll_answered(cx)).await;
-    let Stage::Answered(Response::Send(response)) = stage else {
-        return Err(ErrorCode::InvalidRequest);
+    let response = match stage {
+        Stage::Answered(Response::Send(response)) if response.encoded.len <= bytes_max as u64 => {
+            response
+        }
+        Stage::Answered(
+            Response::Send(_)
+            | Response::Close(RequestError::InvalidResponse {
+                error: EncodeError::TooLong { .. },
+                ..
+            }),
+        ) => return Err(ErrorCode::MessageTooLarge),
+        _ => return Err(ErrorCode::InvalidRequest),
     };
+
     let pause_ms = response.throttle_time_ms;
     let frame = read_whole(broker.env(), response).await.ok_or(ErrorCode::KafkaStorageError)?;
     Ok((frame.slice(LENGTH_BYTES..), pause_ms))

@@ -8,8 +8,9 @@ use std::any::Any;
 use bytes::Bytes;
 
 use crate::protocol::api::ApiKey;
-use crate::protocol::frame::{decode_response, encode_request};
+use crate::protocol::frame::{encode_request, read_response};
 use crate::protocol::messages::response_header::ResponseHeader;
+use crate::protocol::wire::reader::Reader;
 use crate::protocol::wire::writer::Writer;
 use crate::protocol::wire::{DecodeError, EncodeError, Request, Text};
 
@@ -28,7 +29,12 @@ pub trait AnyRequest: Sync {
     ) -> Result<Bytes, EncodeError>;
 
     /// `frame` is without its length.
-    fn decode_response(&self, frame: Bytes, version: i16) -> Result<AnyResponse, DecodeError>;
+    fn decode_response(&self, frame: Bytes, version: i16) -> Result<AnyResponse, DecodeError> {
+        self.read_response(&mut Reader::new(frame), version)
+    }
+
+    /// As `decode_response`, with the memory budget of `reader`.
+    fn read_response(&self, reader: &mut Reader, version: i16) -> Result<AnyResponse, DecodeError>;
 }
 
 #[doc(hidden)]
@@ -55,8 +61,8 @@ impl<R: Request> AnyRequest for R {
         Ok(encode_request(&mut Writer::new(), version, correlation_id, client_id, self)?.to_bytes())
     }
 
-    fn decode_response(&self, frame: Bytes, version: i16) -> Result<AnyResponse, DecodeError> {
-        let (header, body) = decode_response::<R>(frame, version)?;
+    fn read_response(&self, reader: &mut Reader, version: i16) -> Result<AnyResponse, DecodeError> {
+        let (header, body) = read_response::<R>(reader, version)?;
         Ok(AnyResponse { header, body: Box::new(body) })
     }
 }

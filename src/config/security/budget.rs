@@ -69,6 +69,38 @@ pub struct Limit {
     pub each: usize,
 }
 
+/// The bytes that the requests of one user may take at the console.
+#[derive(Clone, Copy, Debug)]
+#[doc(hidden)]
+pub struct ConsoleMemory {
+    /// All that one request keeps of the brokers' answers, with what it makes of them.
+    pub request: usize,
+    /// One answer of a broker.
+    pub answer: usize,
+    /// One batch of records, when decompressed.
+    pub batch: usize,
+    /// This user's request is refused while all requests of the node keep more.
+    pub node: usize,
+}
+
+impl ConsoleMemory {
+    /// An operator's pages show the whole cluster, and no other user can take their share.
+    pub fn of_user(may_describe_cluster: bool) -> ConsoleMemory {
+        const MIB: usize = 1 << 20;
+
+        if may_describe_cluster {
+            ConsoleMemory {
+                request: 240 * MIB,
+                answer: 100 * MIB,
+                batch: 128 * MIB,
+                node: 512 * MIB,
+            }
+        } else {
+            ConsoleMemory { request: 48 * MIB, answer: 16 * MIB, batch: 16 * MIB, node: 256 * MIB }
+        }
+    }
+}
+
 /// Whose share is charged.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[doc(hidden)]

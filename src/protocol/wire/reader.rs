@@ -38,6 +38,12 @@ impl Reader {
         Reader { bytes, at: 0, end, budget, elements, version: 0, flexible: false }
     }
 
+    /// The bytes that it may still allocate.
+    #[doc(hidden)]
+    pub fn budget(&self) -> usize {
+        self.budget
+    }
+
     pub fn version(&self) -> i16 {
         self.version
     }

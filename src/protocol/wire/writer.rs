@@ -73,6 +73,8 @@ pub struct Writer {
     throttle_time_ms_min: Option<i32>,
     /// The last `throttle_time_ms` that was written.
     throttle_time_ms: i32,
+    /// The next string fails once `buffer` is longer.
+    copied_bytes_max: Option<usize>,
 }
 
 /// The tagged fields of a structure while they are written.
@@ -90,6 +92,13 @@ impl Writer {
     #[doc(hidden)]
     pub fn with_throttle_time(throttle_time_ms: i32) -> Writer {
         Writer { throttle_time_ms_min: Some(throttle_time_ms), throttle_time_ms, ..Writer::new() }
+    }
+
+    /// Gives a frame up early if it would be refused for its length, so that its strings are not
+    /// all copied first.
+    #[doc(hidden)]
+    pub fn with_copied_bytes_max(self, copied_bytes_max: Option<usize>) -> Writer {
+        Writer { copied_bytes_max, ..self }
     }
 
     /// The pause of the response, also if its version has no field for it.
@@ -277,6 +286,10 @@ impl Writer {
         text: Option<&[u8]>,
         field: &'static str,
     ) -> Result<(), EncodeError> {
+        if let Some(max) = self.copied_bytes_max.filter(|max| self.buffer.len() > *max) {
+            return Err(EncodeError::TooLong { field: "frame", len: self.len(), max: max as u64 });
+        }
+
         let len = text.map_or(0, <[u8]>::len);
         if len > STRING_BYTES_MAX {
             let (len, max) = (len as u64, STRING_BYTES_MAX as u64);

@@ -5,6 +5,9 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bytes::Bytes;
+
+use super::memory::{Account, Allowance};
 use super::problem::{Outcome, Problem, check, only};
 use super::{Backend, Boxed};
 use crate::admin::{Admin, Error, Limits, Transport, cluster, offsets};
@@ -15,9 +18,11 @@ use crate::client::any_request::{AnyRequest, AnyResponse};
 use crate::client::envelope::Caller;
 use crate::client::offsets::Isolation;
 use crate::protocol::api::ApiKey;
+use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::metadata_response::{MetadataResponse, MetadataResponseTopic};
-use crate::protocol::wire::{Request, Text};
-use crate::security::budget::Spender;
+use crate::protocol::wire::reader::Reader;
+use crate::protocol::wire::{DecodeError, Request, Text};
+use crate::security::budget::{ConsoleMemory, Spender};
 use crate::security::principal::Principal;
 use crate::types::Instant;
 use crate::types::cold::ColdCollect;
@@ -28,6 +33,10 @@ const READ_TIME_MAX: Duration = Duration::from_secs(3);
 pub(super) const CHANGE_MS: i32 = 15_000;
 /// Of a longer pause the rest follows the next request.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// A page keeps an answer in about so many forms: as it came, as `admin` has it, and as its rows.
+const COPIES: usize = 4;
+/// A fetch of this size is dropped before the next one, and so is not charged.
+const FETCH_BYTES_FREE: usize = 2 << 20;
 
 /// A topic and a partition.
 pub(super) type Place = (Text, i32);
@@ -37,15 +46,29 @@ pub(super) type Leaders = BTreeMap<Place, i32>;
 #[derive(Clone)]
 pub(super) struct Cluster {
     pub backend: Arc<dyn Backend>,
+    pub memory: Arc<Allowance>,
     caller: Caller,
     /// Brokers that have not answered. They are not waited for twice.
     silent: Arc<Mutex<BTreeMap<i32, String>>>,
 }
 
 impl Cluster {
-    pub fn new(backend: Arc<dyn Backend>, user: &Principal, host: IpAddr) -> Cluster {
+    /// `charged` is the memory of all requests of this node.
+    pub fn new(
+        backend: Arc<dyn Backend>,
+        user: &Principal,
+        host: IpAddr,
+        charged: Arc<Account>,
+    ) -> Cluster {
         let caller = Caller::new(user, host, Some(Text::from(CLIENT_ID)));
-        Cluster { backend, caller, silent: Arc::default() }
+        let limits = ConsoleMemory::of_user(backend.may_describe_cluster(&caller));
+        let memory = Arc::new(Allowance::new(limits, charged));
+        Cluster { backend, memory, caller, silent: Arc::default() }
+    }
+
+    /// For a part of a page that frees its memory again, and itself says what it had to leave out.
+    pub fn for_part(&self) -> Cluster {
+        Cluster { memory: Arc::new(self.memory.part()), ..self.clone() }
     }
 
     /// Retries nothing: a page says what is missing, and is loaded again.
@@ -109,12 +132,36 @@ impl Cluster {
                 self.silent().insert(node, line.clone());
                 Error::Unavailable(line)
             }
+            error if error.is(ErrorCode::MessageTooLarge) => self.memory.refuse(),
             other => other,
         })?;
         if reply.pause_ms > 0 {
             self.backend.sleep(Duration::from_millis(reply.pause_ms as u64).min(PAUSE_MAX)).await;
         }
         Ok(reply.answer)
+    }
+
+    fn decode_charged(
+        &self,
+        request: &dyn AnyRequest,
+        frame: Bytes,
+        version: i16,
+    ) -> Result<AnyResponse, Error> {
+        let frame_bytes = frame.len();
+        let budget = (self.memory.remaining() / COPIES).saturating_sub(frame_bytes);
+        let mut reader = Reader::with_budget(frame, budget);
+
+        let response =
+            request.read_response(&mut reader, version).map_err(|error| match error {
+                DecodeError::Budget { .. } | DecodeError::TooManyElements { .. } => {
+                    self.memory.refuse()
+                }
+                error => CallError::from(error).into(),
+            })?;
+
+        let decoded_bytes = budget - reader.budget();
+        self.memory.charge(COPIES * (frame_bytes + decoded_bytes))?;
+        Ok(response)
     }
 
     /// Sends a request that only reads, to `node` or to any broker.
@@ -185,6 +232,14 @@ impl Transport for Cluster {
             let Answer::Kafka(Frame(frame)) = self.deliver(node, call, limit).await? else {
                 return Err(failed(CallError::IncompleteResponse));
             };
+
+            // A change has been made by now, so its response must not be refused.
+            let only_reads = limit <= READ_TIME_MAX;
+            if request.api() == ApiKey::Fetch {
+                self.memory.charge(frame.len().saturating_sub(FETCH_BYTES_FREE))?;
+            } else if only_reads {
+                return self.decode_charged(request, frame, version);
+            }
             request.decode_response(frame, version).map_err(|error| failed(error.into()))
         })
     }
@@ -203,6 +258,14 @@ impl Transport for Cluster {
 
     fn sleep(&self, time: Duration) -> Boxed<'_, ()> {
         self.backend.sleep(time)
+    }
+
+    fn charge(&self, bytes: usize) -> Result<(), Error> {
+        self.memory.charge(bytes)
+    }
+
+    fn batch_bytes_max(&self) -> usize {
+        self.memory.limits.batch
     }
 }
 

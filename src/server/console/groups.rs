@@ -9,8 +9,9 @@ use super::cluster::Cluster;
 use super::page::{Done, Named, Page, Paging};
 use super::problem::{Outcome, Problem};
 use super::records::position;
+use crate::admin::Error;
 use crate::admin::cluster::PartitionId;
-use crate::admin::groups::lag;
+use crate::admin::groups::lag::{self, Lags};
 use crate::admin::groups::reset::{self, NewOffset};
 use crate::admin::groups::{self, Kind, Listed, description};
 use crate::protocol::error::ErrorCode;
@@ -20,6 +21,8 @@ pub(super) mod details;
 
 /// The groups that the overview names.
 const SLOWEST_MAX: usize = 5;
+/// The copies of a group's name that its measurement keeps beside the answers.
+const NAME_COPIES: usize = 4;
 
 #[derive(Serialize)]
 pub(super) struct GroupRow {
@@ -127,14 +130,20 @@ async fn listed(
     Ok(rows.collect())
 }
 
-/// Completes the rows. Returns a warning if a lag stays unknown.
+/// Completes the rows. Returns a warning if a lag stays unknown, so that one group that is too large
+/// does not take the page from the others.
 async fn measure(
     cluster: &Cluster,
     rows: &mut [GroupRow],
     topic: Option<&str>,
 ) -> Outcome<Option<String>> {
-    let listed = Vec::from_iter(rows.iter().map(|row| row.listed.clone()));
-    let lags = lag::of_groups(&cluster.admin(), &listed, topic).await?;
+    let part = cluster.for_part();
+    let lags = match lags_of(&part, rows, topic).await {
+        Err(error) if part.memory.check().is_err() => {
+            return Ok(Some(format!("the lag of the groups is unknown ({error})")));
+        }
+        lags => lags?,
+    };
 
     for row in rows {
         let Some(Ok(measured)) = lags.get(&row.name) else { continue };
@@ -142,7 +151,17 @@ async fn measure(
         row.topics = measured.topics();
         row.lag = measured.total().filter(|_| !row.topics.is_empty());
     }
-    Ok(lag::unknown(&lags))
+
+    let reason = part.memory.check().err().map(|error| format!(" ({error})"));
+    Ok(lag::unknown(&lags).map(|line| line + reason.as_deref().unwrap_or_default()))
+}
+
+async fn lags_of(cluster: &Cluster, rows: &[GroupRow], topic: Option<&str>) -> Result<Lags, Error> {
+    let name_bytes: usize = rows.iter().map(|row| row.name.len()).sum();
+    cluster.memory.charge(NAME_COPIES * name_bytes)?;
+
+    let listed = Vec::from_iter(rows.iter().map(|row| row.listed.clone()));
+    lag::of_groups(&cluster.admin(), &listed, topic).await
 }
 
 pub(super) async fn reset(

@@ -20,6 +20,8 @@ use crate::config::alter::ResourceType;
 const READING_TIME_MAX: Duration = Duration::from_secs(3);
 const QUEUES_AT_ONCE: usize = 8;
 const WARNINGS_MAX: usize = 3;
+/// What the name of a topic or a gap takes, which stay when a queue has been measured.
+const LINE_BYTES: usize = 512;
 /// The other options of a group are for other protocols.
 const OPTION_PREFIXES: [&str; 2] = ["share.", "errors."];
 
@@ -54,12 +56,12 @@ pub(super) async fn list(cluster: &Cluster, paging: Paging) -> Outcome<Page<Queu
 
     if paging.sorts_by("") || paging.sorts_by("name") {
         let mut page = paging.page(rows, warnings)?;
-        let gaps = measure(cluster, &mut page.items).await;
+        let gaps = measure(cluster, &mut page.items).await?;
         page.warnings.extend(gaps);
         return Ok(page);
     }
 
-    warnings.extend(measure(cluster, &mut rows).await);
+    warnings.extend(measure(cluster, &mut rows).await?);
     paging.page(rows, warnings)
 }
 
@@ -68,7 +70,7 @@ pub(super) async fn describe(
     Named { name }: Named,
     paging: Paging,
 ) -> Outcome<Queue> {
-    let admin = cluster.admin();
+    let admin = cluster.for_part().admin();
     let mut status =
         queues::measure(&admin, &name, Some(admin.now().after(READING_TIME_MAX))).await?;
     status.partitions.retain(|partition| paging.matches(&partition.topic));
@@ -102,12 +104,12 @@ pub(super) async fn alter(
 }
 
 /// Returns what it could not find out.
-async fn measure(cluster: &Cluster, rows: &mut [QueueRow]) -> Vec<String> {
-    let admin = cluster.admin();
-    let deadline = Some(admin.now().after(READING_TIME_MAX));
+async fn measure(cluster: &Cluster, rows: &mut [QueueRow]) -> Outcome<Vec<String>> {
+    let deadline = Some(cluster.backend.now().after(READING_TIME_MAX));
 
     let mut gaps = Vec::new();
     for rows in rows.chunks_mut(QUEUES_AT_ONCE) {
+        let admin = cluster.for_part().admin();
         let mut calls: Vec<Boxed<'_, _>> = Vec::new();
         for row in rows.iter() {
             calls.push(Box::pin(queues::measure(&admin, &row.name, deadline)));
@@ -117,6 +119,9 @@ async fn measure(cluster: &Cluster, rows: &mut [QueueRow]) -> Vec<String> {
         for (row, status) in rows.iter_mut().zip(measured) {
             match status {
                 Ok(status) => {
+                    let kept = status.topics.len() + status.gaps.len();
+                    cluster.memory.charge(kept * LINE_BYTES)?;
+
                     row.members = Some(status.members);
                     row.topics = status.topics;
                     row.counts = status.counts;
@@ -128,7 +133,7 @@ async fn measure(cluster: &Cluster, rows: &mut [QueueRow]) -> Vec<String> {
             }
         }
     }
-    warnings_of(gaps)
+    Ok(warnings_of(gaps))
 }
 
 fn warnings_of(gaps: Vec<Gap>) -> Vec<String> {

@@ -15,6 +15,8 @@ use crate::schema::rest::{self, Error, Reply, code};
 
 /// The registry waits so long for its leader.
 const CALL_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(11);
+/// The memory that a byte of its reply takes as a parsed schema, and as the lines of a page.
+const PARSED_PER_BYTE: usize = 32;
 
 #[derive(Serialize)]
 pub(super) struct Subject {
@@ -49,7 +51,12 @@ impl Registry for Cluster {
         Box::pin(async move {
             let unanswered = |why: String| Error::new(code::NOT_FORWARDED, why);
             match self.send_within(None, Call::Schemas(call.clone()), CALL_TIME_MAX).await {
-                Ok(Answer::Schemas(reply)) => reply,
+                Ok(Answer::Schemas(reply)) => {
+                    let text = reply?;
+                    let charged = self.memory.charge(PARSED_PER_BYTE * text.len());
+                    charged.map_err(|error| Error::new(code::TOO_LARGE, error.to_string()))?;
+                    Ok(text)
+                }
                 Ok(_) => Err(unanswered("a broker runs another version of Ottla".to_owned())),
                 Err(problem) => Err(unanswered(problem.line)),
             }

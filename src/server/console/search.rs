@@ -178,6 +178,7 @@ pub(super) async fn serve(
             break;
         }
     }
+    cluster.memory.charge(2 * search.records.iter().map(Found::bytes).sum::<usize>())?;
 
     // `limit` is the size of a step, so by itself it ends no search.
     if let Some(older) = &search.older

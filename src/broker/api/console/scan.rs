@@ -12,13 +12,14 @@ use serde::{Deserialize, Serialize};
 
 use self::decoding::{DecodedRecord, Decoding, Decodings};
 use self::transactions::{TransactionState, Uncommitted};
-use super::{Answer, CLIENT_ID, Reply, respond};
+use super::{Answer, CLIENT_ID, Reply, memory_of, respond};
 use crate::api::meter;
 use crate::broker::Broker;
 use crate::client::aborted::AbortedTransactions;
 use crate::client::envelope::{Caller, LENGTH_BYTES};
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::frame::{decode_response, encode_request};
 use crate::protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
@@ -39,7 +40,6 @@ const FETCH_VERSION: i16 = 12;
 const FETCH_BYTES_MAX: i32 = 4 << 20;
 /// What a partition gives at least, if so many share a fetch.
 const PARTITION_BYTES_MIN: i32 = 64 << 10;
-const DECOMPRESSED_BYTES_MAX: usize = 128 << 20;
 const TIME_MAX: Duration = Duration::from_millis(25);
 /// A thread that serves a producer waits no longer for the core, unless the machine is saturated.
 const YIELD_INTERVAL: Duration = Duration::from_micros(50);
@@ -180,8 +180,11 @@ pub(super) async fn serve(
     let access = || broker.access(&caller.principal(), caller.address, "Console");
     let mut decoding = (depth == Depth::Decoded).then(|| Decoding::new(broker.schemas(), access()));
 
+    let batch_bytes_max = memory_of(broker, caller).batch;
     let (mut scanned, mut details) = loop {
-        let step = Step { request: &request, partitions: &partitions, is_throttled: pause_ms > 0 };
+        let is_throttled = pause_ms > 0;
+        let step =
+            Step { request: &request, partitions: &partitions, is_throttled, batch_bytes_max };
         let (scanned, details) = scan_in_time(broker, caller, step, decoding.as_mut());
         // The next step begins with that record. Without progress, it is the first or has two schemas.
         let Some((key, decoding)) =
@@ -231,7 +234,7 @@ async fn fetch(
     let frame = encode_request(&mut Writer::new(), FETCH_VERSION, 0, client_id, &request.fetch());
     let frame = frame.map_err(|_| ErrorCode::InvalidRequest)?.to_bytes().slice(LENGTH_BYTES..);
 
-    let (response, pause_ms) = respond(broker, caller, frame).await?;
+    let (response, pause_ms) = respond(broker, caller, ApiKey::Fetch, frame).await?;
     let (_, response) = decode_response::<FetchRequest>(response, FETCH_VERSION)
         .map_err(|_| ErrorCode::UnknownServerError)?;
     Ok((response.responses.into_iter().flat_map(|topic| topic.partitions).collect(), pause_ms))
@@ -243,6 +246,8 @@ struct Step<'a> {
     request: &'a ScanRequest,
     partitions: &'a [PartitionData],
     is_throttled: bool,
+    /// When decompressed.
+    batch_bytes_max: usize,
 }
 
 fn scan_in_time(
@@ -312,7 +317,7 @@ fn records_of(data: &PartitionData) -> Bytes {
 }
 
 fn scan(
-    Step { request, partitions, is_throttled }: Step<'_>,
+    Step { request, partitions, is_throttled, batch_bytes_max }: Step<'_>,
     decoding: Option<&mut Decoding<'_>>,
     is_late: &dyn Fn() -> bool,
 ) -> (Scanned, Details) {
@@ -335,6 +340,7 @@ fn scan(
         query,
         decoding,
         is_late,
+        batch_bytes_max,
         out,
         details: Details::default(),
         found_bytes: 0,
@@ -372,6 +378,7 @@ struct Scan<'a, 'b> {
     wanted: Wanted,
     decoding: Option<&'a mut Decoding<'b>>,
     is_late: &'a dyn Fn() -> bool,
+    batch_bytes_max: usize,
     out: Scanned,
     details: Details,
     found_bytes: usize,
@@ -404,7 +411,7 @@ impl Scan<'_, '_> {
                 let is_in_doubt = header.is_transactional()
                     && !request.read_committed
                     && request.field_bytes_max > Some(0);
-                for record in batch.records(DECOMPRESSED_BYTES_MAX) {
+                for record in batch.records(self.batch_bytes_max) {
                     let record = record.map_err(|it| corrupt(range.offset, &it))?;
                     let offset = header.offset_of(&record).0;
                     if offset < range.offset {
@@ -583,7 +590,7 @@ mod tests {
             let mut found = vec![];
             while !request.ranges.is_empty() {
                 let partitions = request.ranges.iter().map(|it| fetched(it.partition, it.offset));
-                let fetched = Step { request: &request, partitions: &Vec::from_iter(partitions), is_throttled: false };
+                let fetched = Step { request: &request, partitions: &Vec::from_iter(partitions), is_throttled: false, batch_bytes_max: 0 };
                 let (step, _) = scan(fetched, None, &|| is_late);
                 assert!(step.records.len() <= records_max && (from >= end || !step.reached.is_empty()));
                 found.extend(step.records.iter().map(|it| (it.partition, it.offset)));

@@ -24,6 +24,15 @@ impl Inputs<'_> {
         BTreeSet::cold_from_iter(self.0.values().flatten().copied()).into_iter().cloned().collect()
     }
 
+    /// The most that `partitions` can find. A topology may name a topic many times.
+    #[doc(hidden)]
+    pub fn partitions_max(&self, member: &Member) -> usize {
+        let counts = member.assignment.active_tasks.iter().map(|tasks| {
+            self.0.get(&tasks.subtopology_id).map_or(0, Vec::len) * tasks.partitions.len()
+        });
+        counts.sum()
+    }
+
     /// Those of the member's active tasks. One of the `topics` may have fewer partitions than there are tasks.
     pub fn partitions(
         &self,

@@ -3,13 +3,17 @@
 use serde::Serialize;
 
 use crate::admin::cluster::partitions;
+use crate::admin::groups::Kind;
 use crate::admin::groups::description::{self, Member};
-use crate::admin::groups::{Kind, lag};
+use crate::admin::groups::lag::{self, GroupLag};
 use crate::admin::offsets::{Offsets, by_leader};
 use crate::api::console::{Answer, Call};
 use crate::console::cluster::Cluster;
 use crate::console::page::{Named, Page, Paging};
 use crate::console::problem::Outcome;
+
+/// What a topic of a member takes in its row, and as the JSON that rows are sorted by.
+const ASSIGNED_TOPIC_BYTES: usize = 768;
 
 #[derive(Serialize)]
 pub(in crate::console) struct Details {
@@ -63,6 +67,8 @@ pub(in crate::console) async fn describe(
     paging: Paging,
 ) -> Outcome<Details> {
     let measured = lag::of_group(&cluster.admin(), &name).await?;
+    cluster.memory.charge(cost_of_rows(&measured))?;
+
     let mut rows = Vec::from_iter(measured.partitions().map(|(topic, partition)| PartitionRow {
         topic: topic.to_owned(),
         partition: partition.index,
@@ -91,6 +97,15 @@ pub(in crate::console) async fn describe(
         topics: measured.topics(),
         partitions: page,
     })
+}
+
+/// Each row has its own copies of the names, and so has the key that it is sorted by.
+fn cost_of_rows(measured: &GroupLag) -> usize {
+    let costs = measured.partitions().map(|(topic, partition)| {
+        let client_id = measured.owner(partition).map_or(0, |member| member.client_id.len());
+        3 * (size_of::<PartitionRow>() + topic.len() + client_id)
+    });
+    costs.sum()
 }
 
 async fn add_ages(cluster: &Cluster, rows: &mut [PartitionRow]) -> Outcome<()> {
@@ -132,6 +147,9 @@ pub(in crate::console) async fn members(
 ) -> Outcome<Page<MemberRow>> {
     let mut members = description::describe(&cluster.admin(), &name).await?.members;
     members.retain(|member| paging.matches(&member.id) || paging.matches(&member.client_id));
+
+    let topics: usize = members.iter().map(|member| member.assignment.len()).sum();
+    cluster.memory.charge(topics * ASSIGNED_TOPIC_BYTES)?;
     paging.page(members.iter().map(member_row).collect(), Vec::new())
 }
 

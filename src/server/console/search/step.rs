@@ -82,6 +82,8 @@ impl Search {
                     return Err(Problem::unavailable("a broker runs another version of Ottla"));
                 }
                 Err(problem) => {
+                    // What is too large now will be so at the next step, too.
+                    self.cluster.memory.check()?;
                     self.on_unreadable(
                         &Vec::from_iter(request.ranges.iter().map(|range| range.partition)),
                         &problem.line,
