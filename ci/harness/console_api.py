@@ -43,12 +43,13 @@ class Api:
         self.url, self.tls = urllib.parse.urlsplit(url_of(node)), tls
         self.host = host or str(self.url.hostname)
         self.headers = {"Content-Type": "application/json"}
+        self.timeout = 60
 
     def open(self, method: str, target: str, body: Any = None, **headers: str) -> http.client.HTTPResponse:
         """A response whose body is not read yet."""
-        connection = http.client.HTTPConnection(self.host, self.url.port, timeout=60)
+        connection = http.client.HTTPConnection(self.host, self.url.port, timeout=self.timeout)
         if self.tls:
-            connection = http.client.HTTPSConnection(self.host, self.url.port, timeout=60, context=self.tls)
+            connection = http.client.HTTPSConnection(self.host, self.url.port, timeout=self.timeout, context=self.tls)
         named = {name.replace("_", "-"): value for name, value in headers.items()}
         connection.request(method, target, None if body is None else json.dumps(body), {**self.headers, **named})
         return connection.getresponse()
