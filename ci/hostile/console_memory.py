@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 import batches
+from clusters import wait_until
 from commands import BINARY
 from console_api import HTTP, SPEC, Api
 from logins import Peer
@@ -253,33 +254,54 @@ def measure(cluster: SecureCluster, api: Api, request: Request, idle_heap_mib: f
     return response.status, cluster.memory_mib("VmHWM") - cluster.memory_mib("RssFile") - idle_heap_mib
 
 
-def run(cluster: SecureCluster, is_verbose: bool) -> list[str]:
-    """Returns a line for each request that has taken too much."""
+def describe(user: str, request: Request, status: int, growth: float) -> str:
+    return f"{request.route} {str(request.query)[:90]} of {user}: status {status}, {growth:.0f} MiB"
+
+
+def log_in(cluster: SecureCluster, user: str) -> Api:
+    api = Api(cluster.nodes[1]).log_in(user)
+    api.timeout = PATIENCE_SECONDS
+    return api
+
+
+def run(cluster: SecureCluster, is_verbose: bool) -> list[tuple[str, Request]]:
+    """Returns the requests that may have taken too much, each with its user."""
     routes = [f"{method.upper()} {path[1:]}" for path, methods in SPEC["paths"].items() for method in methods]
     served = dict.fromkeys(routes, 0)
     growths = {route: dict.fromkeys(GROWTH_MIB_MAX, 0.0) for route in routes}
     idle_heap_mib = cluster.memory_mib("RssAnon")
-    excesses = []
+    suspects = []
     for user, growth_max in GROWTH_MIB_MAX.items():
-        api = Api(cluster.nodes[1]).log_in(user)
-        api.timeout = PATIENCE_SECONDS
+        api = log_in(cluster, user)
         for request in (*reads(), *changes(user)):
             idle_heap_mib = min(idle_heap_mib, cluster.memory_mib("RssAnon"))
             status, growth = measure(cluster, api, request, idle_heap_mib)
             served[request.route] += status == 200
             growths[request.route][user] = max(growth, growths[request.route][user])
 
-            line = f"{request.route} {str(request.query)[:90]} of {user}: status {status}, {growth:.0f} MiB"
             if growth > growth_max:
-                excesses.append(f"{line}, {growth_max} allowed")
+                suspects.append((user, request))
             if is_verbose:
-                print(line, flush=True)
+                print(describe(user, request, status, growth), flush=True)
 
     print("| Route | Growth for the user, MiB | For an operator |\n|---|---|---|")
     for route, by_user in growths.items():
         print(f"| {route} | {by_user[USER]:.0f} | {by_user['admin']:.0f} |")
     check_happened({f"success of {route}": count for route, count in served.items()})
-    return excesses
+    return suspects
+
+
+def is_within_bound_alone(cluster: SecureCluster, user: str, request: Request) -> bool:
+    """Measures on a node that has just started, so that the memory of no earlier request counts."""
+    cluster.nodes[1].stop()
+    cluster.start()
+    api = log_in(cluster, user)
+    wait_until(lambda: not api.get("groups", filter="none")["warnings"], seconds=PATIENCE_SECONDS)
+
+    with capped(cluster):
+        status, growth = measure(cluster, api, request, cluster.memory_mib("RssAnon"))
+    print(f"alone: {describe(user, request, status, growth)}", flush=True)
+    return status < 500 and growth <= GROWTH_MIB_MAX[user]
 
 
 def main() -> None:
@@ -291,13 +313,14 @@ def main() -> None:
     try:
         prepare(cluster.start())
         with capped(cluster):
-            excesses = run(cluster, options.verbose)
+            suspects = run(cluster, options.verbose)
+        excesses = [request for user, request in suspects if not is_within_bound_alone(cluster, user, request)]
         check_alive(cluster)
     finally:
         cluster.discard()
 
     if excesses:
-        raise SystemExit("\n".join(excesses))
+        raise SystemExit(f"too much memory: {', '.join(request.route for request in excesses)}")
     print("all routes are within their bounds")
 
 
