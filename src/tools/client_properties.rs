@@ -1,7 +1,7 @@
 //! Reads a profile, `--command-config` and `-X`: the properties of a client, as people have them for Java and librdkafka.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use ottla_config::config::properties::Property;
 use ottla_config::config::variable::VariableError;
@@ -10,7 +10,7 @@ use ottla_config::config::{encoding, properties, variable};
 use self::merge::{canonical, merge};
 use super::failure::Failure;
 use super::session::{self, Flags};
-use super::{config_file, profile};
+use super::{config_file, output, profile};
 
 pub mod merge;
 
@@ -38,9 +38,11 @@ pub fn read(flags: &mut Flags) -> Result<BTreeMap<String, String>, Failure> {
     found.extend(jaas_file.map(|path| (JAAS_FILE.to_owned(), path.to_owned())));
 
     let single = of_flags(&flags.command_property)?;
-    let names_cluster = flags.bootstrap_server.is_some()
-        || flags.command_config.is_some()
-        || single.contains_key(SERVERS);
+    let has_servers = single.contains_key(SERVERS);
+    flags.bootstrap_server.take_if(|brokers| has_servers && brokers.is_from_variable);
+
+    let names_cluster =
+        flags.bootstrap_server.is_some() || flags.command_config.is_some() || has_servers;
     let profile = match &flags.profile {
         None if !names_cluster => profile::current()?.inspect(|name| profile::announce(name)),
         named => named.clone(),
@@ -55,6 +57,9 @@ pub fn read(flags: &mut Flags) -> Result<BTreeMap<String, String>, Failure> {
     }
     merge(&mut found, single);
 
+    if let Some(servers) = found.get(SERVERS) {
+        warn_if_ignored(flags, has_servers, servers);
+    }
     if let Some(servers) = found.get(SERVERS).filter(|_| flags.bootstrap_server.is_none()) {
         let brokers = session::brokers(servers)
             .map_err(|it| Failure::Config(vec![format!("bootstrap.servers: {it}")]));
@@ -72,11 +77,25 @@ pub fn read(flags: &mut Flags) -> Result<BTreeMap<String, String>, Failure> {
     Ok(found)
 }
 
-/// Whether a word of the command line is a property that names brokers, alone or after its flag.
-pub fn names_servers(word: &str) -> bool {
-    let mut flags = ["-X=", "-X", "--command-property="].into_iter();
-    let property = flags.find_map(|flag| word.strip_prefix(flag)).unwrap_or(word);
-    property.split_once('=').is_some_and(|(key, _)| canonical(key.trim()) == SERVERS)
+/// `-b` and its variable rank above a file. A user who names other brokers on the command line
+/// than those of the variable, or both in `-b` and in `-X`, may expect the others.
+fn warn_if_ignored(flags: &Flags, is_in_property: bool, servers: &str) {
+    let Some(used) = &flags.bootstrap_server else { return };
+    let is_same_cluster = session::brokers(servers)
+        .is_ok_and(|named| named.addresses.iter().any(|address| used.addresses.contains(address)));
+    if is_same_cluster {
+        return;
+    }
+
+    let file_of_variable = std::env::var_os(profile::CONFIG_VARIABLE).map(PathBuf::from);
+    if is_in_property {
+        output::warn("the brokers in -X have no effect, because -b is given");
+    } else if used.is_from_variable && flags.command_config != file_of_variable {
+        output::warn(&format!(
+            "the brokers in --command-config have no effect, because {} is set",
+            profile::BROKERS_VARIABLE
+        ));
+    }
 }
 
 /// An error begins with `role`.

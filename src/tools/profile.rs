@@ -29,8 +29,9 @@ const INCLUDE: &str = "command.config";
 const ENDING: &str = ".properties";
 const CURRENT_FILE: &str = "current";
 const VARIABLE: &str = "OTTLA_PROFILE";
-const BROKERS_VARIABLE: &str = "OTTLA_BROKERS";
-const CLUSTER_VARIABLES: [&str; 2] = [BROKERS_VARIABLE, "OTTLA_COMMAND_CONFIG"];
+pub const BROKERS_VARIABLE: &str = "OTTLA_BROKERS";
+pub const CONFIG_VARIABLE: &str = "OTTLA_COMMAND_CONFIG";
+const CLUSTER_VARIABLES: [&str; 2] = [BROKERS_VARIABLE, CONFIG_VARIABLE];
 
 pub const EXAMPLES: &str = "\
 Examples:
@@ -108,22 +109,16 @@ pub fn run(command: &Command) -> Result<(), Failure> {
     }
 }
 
-/// A flag ranks above the environment, so `--profile` hides the variables that name a cluster, and
-/// brokers in `-X` hide the variable with brokers. No other thread may run yet.
+/// A flag ranks above the environment, so `--profile` hides the variables that name a cluster.
+/// No other thread may run yet.
 pub fn hide_variables(words: &[OsString]) {
     let is_flag = |word: &OsString| word.to_string_lossy().split('=').next() == Some("--profile");
-    let names_servers = |word: &OsString| client_properties::names_servers(&word.to_string_lossy());
 
-    let hidden: &[&str] = if words.iter().any(is_flag) {
-        &CLUSTER_VARIABLES
-    } else if words.iter().any(names_servers) {
-        &[BROKERS_VARIABLE]
-    } else {
-        &[]
-    };
-    for name in hidden {
-        // SAFETY: the caller has the only thread.
-        unsafe { env::remove_var(name) };
+    if words.iter().any(is_flag) {
+        for name in CLUSTER_VARIABLES {
+            // SAFETY: the caller has the only thread.
+            unsafe { env::remove_var(name) };
+        }
     }
 }
 

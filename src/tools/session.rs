@@ -1,5 +1,6 @@
 //! The common part of commands that send requests to brokers: their flags, a client, and the output.
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};
 use std::os::fd::AsFd;
@@ -7,7 +8,9 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::Duration;
 
-use clap::Args;
+use clap::builder::TypedValueParser;
+use clap::parser::ValueSource;
+use clap::{Arg, Args, Command};
 use ottla_admin::Admin;
 use ottla_client::client::pool::Address;
 use ottla_client::client::security::ClientSecurity;
@@ -30,7 +33,7 @@ const PORT: u16 = 9092;
 pub struct Flags {
     /// The brokers to connect to first; the first one that responds is used [default: localhost:9092]
     #[arg(short, long, global = true, value_name = "HOST:PORT,...", env = "OTTLA_BROKERS")]
-    #[arg(value_parser = brokers, help_heading = "Connection")]
+    #[arg(value_parser = BrokersParser, help_heading = "Connection")]
     #[arg(aliases = ["bootstrap-servers", "brokers"])]
     pub bootstrap_server: Option<Brokers>,
     /// A client's properties with TLS and a login, in the keys of Java or librdkafka
@@ -56,7 +59,39 @@ pub struct Flags {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Brokers(Vec<Address>);
+pub struct Brokers {
+    pub addresses: Vec<Address>,
+    /// They are those of `OTTLA_BROKERS`, which ranks below a flag.
+    pub is_from_variable: bool,
+}
+
+/// As `brokers`, and notes whether the flag or its variable gave the value.
+#[derive(Clone)]
+struct BrokersParser;
+
+impl TypedValueParser for BrokersParser {
+    type Value = Brokers;
+
+    fn parse_ref(
+        &self,
+        command: &Command,
+        flag: Option<&Arg>,
+        value: &OsStr,
+    ) -> Result<Brokers, clap::Error> {
+        brokers.parse_ref(command, flag, value)
+    }
+
+    fn parse_ref_(
+        &self,
+        command: &Command,
+        flag: Option<&Arg>,
+        value: &OsStr,
+        source: ValueSource,
+    ) -> Result<Brokers, clap::Error> {
+        let parsed = self.parse_ref(command, flag, value)?;
+        Ok(Brokers { is_from_variable: source == ValueSource::EnvVariable, ..parsed })
+    }
+}
 
 pub fn brokers(text: &str) -> Result<Brokers, String> {
     let address = |text: &str| {
@@ -71,7 +106,9 @@ pub fn brokers(text: &str) -> Result<Brokers, String> {
         })?;
         Ok((host.to_owned(), port))
     };
-    text.split(',').map(|text| address(text.trim())).collect::<Result<_, _>>().map(Brokers)
+    let addresses =
+        text.split(',').map(|text| address(text.trim())).collect::<Result<_, String>>()?;
+    Ok(Brokers { addresses, is_from_variable: false })
 }
 
 /// The flags of a command that cannot be undone.
@@ -121,7 +158,7 @@ impl Session {
             bootstrap: flags
                 .bootstrap_server
                 .clone()
-                .map_or_else(|| default.bootstrap.clone(), |it| it.0),
+                .map_or_else(|| default.bootstrap.clone(), |it| it.addresses),
             request_timeout_ms: u64::try_from(flags.timeout.as_millis()).unwrap_or(u64::MAX),
             ..default
         };
@@ -208,7 +245,8 @@ mod tests {
     #[test]
     fn brokers_are_named_with_or_without_a_port() {
         let named = brokers("PLAINTEXT://a:1, b,[::1]:3,[::2]").unwrap();
-        let named: Vec<_> = named.0.iter().map(|(host, port)| (host.as_str(), *port)).collect();
+        let named: Vec<_> =
+            named.addresses.iter().map(|(host, port)| (host.as_str(), *port)).collect();
         assert_eq!(named, [("a", 1), ("b", 9092), ("::1", 3), ("::2", 9092)]);
         assert_eq!(brokers("SASL_SSL://a:1"), brokers("a:1"));
         for wrong in ["", "a:", "a:b", "a:1,"] {

@@ -83,3 +83,26 @@ fn in_a_pipeline_apply_warns_of_a_shorter_retention_and_removes_no_option_unaske
     apply("").fails(2, "--yes");
     assert!(machine.run("config get --topic orders --json").contains("259200000"));
 }
+
+#[test]
+fn only_a_client_property_replaces_the_brokers_of_the_variable() {
+    let first = Machine::with_open_node("");
+    let second = Machine::with_open_node("");
+    first.run(&format!("profile create second -b {}", second.address()));
+    first.run("profile use second");
+    let property = format!("bootstrap.servers={}", second.address());
+
+    first.pipe("one\n", &format!("produce orders -H {property}")).succeeds();
+    assert_eq!(first.run("consume orders -e"), "one\n");
+
+    second.run("topic create only-here");
+    first.run(&format!("topic delete only-here -yX{property}"));
+
+    fs::write(first.path("second.conf"), &property).unwrap();
+    let both_flags = format!("-b {} -X {property}", first.address());
+    for flags in ["--command-config second.conf", &both_flags] {
+        let listed = first.try_run(&format!("topic list {flags}"));
+        assert!(listed.stderr.contains("have no effect"), "{listed:?}");
+        assert!(listed.succeeds().contains("orders"));
+    }
+}
