@@ -15,6 +15,10 @@ const KEYSTORE: &str = "ssl.keystore.location";
 const CLIENT_ID: &str = "sasl.oauthbearer.client.credentials.client.id";
 const CLIENT_SECRET: &str = "sasl.oauthbearer.client.credentials.client.secret";
 
+/// librdkafka's switch for all checks of a server, and Java's for that of its name.
+const VERIFICATION: &str = "enable.ssl.certificate.verification";
+const IDENTIFICATION: &str = "ssl.endpoint.identification.algorithm";
+
 /// Keys of librdkafka, each with Java's key for the same value.
 const SYNONYMS: [(&str, &str); 4] = [
     ("metadata.broker.list", SERVERS),
@@ -39,8 +43,11 @@ const ALTERNATIVES: [&[&str]; 3] = [
 const ACCOUNT_KEYS: [&str; 4] =
     ["sasl.username", "sasl.password", "sasl.kerberos.principal", "sasl.kerberos.keytab"];
 
-/// Options of a JAAS module, each with the key that a client prefers to it.
-const JAAS_OPTIONS: [(&str, &str); 4] = [
+/// Options of a JAAS module, each with the key for the same value.
+const JAAS_OPTIONS: [(&str, &str); 7] = [
+    ("username", "sasl.username"),
+    ("password", "sasl.password"),
+    ("ssl.truststore.", "https.ca.location"),
     ("clientId", CLIENT_ID),
     ("clientSecret", CLIENT_SECRET),
     ("scope", "sasl.oauthbearer.scope"),
@@ -75,6 +82,9 @@ fn replaced_by(later: &Properties) -> Vec<&'static str> {
     }
     if has_any(&ACCOUNT_KEYS) || has_any(&[JAAS_FILE]) {
         replaced.extend([JAAS, JAAS_FILE]);
+    }
+    if later.get(IDENTIFICATION).is_some_and(|name| name.trim().eq_ignore_ascii_case("https")) {
+        replaced.push(VERIFICATION);
     }
     if let Some(module) = later.get(JAAS) {
         let given = JAAS_OPTIONS.into_iter().filter(|(option, _)| module.contains(option));
@@ -116,9 +126,21 @@ mod tests {
             ("sasl.jaas.config=old", "sasl.password=new sasl.username=new"),
             ("java.security.auth.login.config=old", "sasl.kerberos.principal=new"),
             ("sasl.oauthbearer.client.id=old", "sasl.jaas.config=clientId=new"),
+            ("sasl.username=old", "sasl.jaas.config=username=new"),
+            ("https.ca.location=old", "sasl.jaas.config=ssl.truststore.location=new"),
         ] {
             assert_eq!(merged(&[earlier, later]), later);
         }
+    }
+
+    #[test]
+    fn a_later_demand_to_check_the_server_turns_verification_on_again() {
+        let off = format!("{VERIFICATION}=false");
+        let with_name = format!("{IDENTIFICATION}=HTTPS");
+        let without_name = format!("{IDENTIFICATION}=");
+
+        assert_eq!(merged(&[&off, &with_name]), with_name);
+        assert_eq!(merged(&[&off, &without_name]), format!("{off} {without_name}"));
     }
 
     #[test]
