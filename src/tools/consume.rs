@@ -182,13 +182,17 @@ pub async fn run(session: Session, mut arguments: Arguments) -> Result<(), Failu
     let mut stop = StopSignals::listen()
         .map_err(|error| Failure::Other(format!("signals cannot be caught: {error}")))?;
     let mut remaining = arguments.count.unwrap_or(u64::MAX);
+    let mut interruption = Ok(());
     let done = loop {
         if remaining == 0 || source.is_at_end() {
             break Ok(());
         }
         let polled = tokio::select! {
             biased;
-            _ = stop.next_signal() => break Ok(()),
+            signal = stop.next_signal() => {
+                interruption = arguments.outcome_of(signal);
+                break Ok(());
+            }
             polled = source.poll(remaining) => polled,
         };
         let what = || format!("reading {} stopped", arguments.topics.join(", "));
@@ -220,7 +224,7 @@ pub async fn run(session: Session, mut arguments: Arguments) -> Result<(), Failu
         filter.finish();
     }
     let closed = source.close(done.is_ok()).await;
-    done.and(closed)
+    done.and(closed).and(interruption)
 }
 
 fn render(records: &[Shown], format: &RecordFormat, is_json: bool) -> Vec<u8> {
@@ -277,7 +281,7 @@ impl Arguments {
         if self.uncommitted {
             source.consumer().read_uncommitted();
         }
-        if self.exit_at_end || self.until.is_some() {
+        if self.has_end() {
             source.consumer().stop_at(ends);
         }
         Ok(source)
@@ -292,6 +296,20 @@ impl Arguments {
                  offset {start}"
             ));
         }
+    }
+
+    fn has_end(&self) -> bool {
+        self.exit_at_end || self.until.is_some()
+    }
+
+    /// A signal is the ordinary way to stop a command without an end. It cuts any other one short.
+    fn outcome_of(&self, (name, code): (&str, i32)) -> Result<(), Failure> {
+        if !self.has_end() {
+            return Ok(());
+        }
+
+        let line = format!("interrupted by {name} before the end: the output is incomplete");
+        Err(Failure::Request { code: code as u8, line })
     }
 
     fn start(&self) -> Position {

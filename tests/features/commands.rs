@@ -1,8 +1,12 @@
 //! Where a command acts, and what it asks or refuses before it does.
 
 use std::fs;
+use std::io::{BufRead, BufReader};
+
+use rustix::process::Signal;
 
 use super::harness::Machine;
+use crate::single_broker::process::Process;
 
 #[test]
 fn a_command_goes_to_the_brokers_of_the_last_source_under_either_key() {
@@ -105,4 +109,42 @@ fn only_a_client_property_replaces_the_brokers_of_the_variable() {
         assert!(listed.stderr.contains("have no effect"), "{listed:?}");
         assert!(listed.succeeds().contains("orders"));
     }
+}
+
+/// More than a pipe and a fetch hold.
+const LONG_TOPIC_RECORDS: usize = 6000;
+
+fn with_long_topic() -> Machine {
+    let machine = Machine::with_open_node("");
+    let line = "x".repeat(1000) + "\n";
+    machine.pipe(&line.repeat(LONG_TOPIC_RECORDS), "produce long").succeeds();
+    machine
+}
+
+/// Runs `disturb` after the first line. Returns the exit code and the number of lines.
+fn disturbed(machine: &Machine, line: &str, disturb: impl Fn(&Process)) -> (Option<i32>, usize) {
+    let mut command = machine.spawn_piped(line);
+    let mut lines = BufReader::new(command.child.stdout.take().unwrap()).lines();
+    lines.next().unwrap().unwrap();
+
+    disturb(&command);
+    let count = 1 + lines.count();
+    (command.wait().code(), count)
+}
+
+#[test]
+fn a_signal_fails_a_consumer_that_was_to_read_to_the_end() {
+    let machine = with_long_topic();
+    let terminate = |command: &Process| command.signal(Signal::TERM);
+
+    assert_eq!(disturbed(&machine, "consume long", terminate).0, Some(0));
+    assert_eq!(disturbed(&machine, "consume long --until 5999", terminate).0, Some(143));
+
+    machine.run("group seek workers --share --topic long --to start");
+    assert_eq!(disturbed(&machine, "consume long -e -g workers --share", terminate).0, Some(143));
+
+    let (code, printed) = disturbed(&machine, "consume long -e -g export", terminate);
+    assert_eq!(code, Some(143));
+    let rest = machine.run("consume long -e -g export").lines().count();
+    assert_eq!(printed + rest, LONG_TOPIC_RECORDS, "what was printed is committed");
 }

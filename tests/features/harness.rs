@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
 use serde_json::Value;
@@ -159,12 +159,25 @@ impl Machine {
         Finished { code, stdout: self.read("command.out"), stderr: self.read("command.err") }
     }
 
-    /// Its streams are files, so that it never waits for the test.
+    /// Starts a command whose output is a pipe, so that it waits for the test to read on.
+    /// Its errors go to `piped.err`.
+    pub fn spawn_piped(&self, line: &str) -> Process {
+        let child = self.command(line, "piped", "").stdout(Stdio::piped()).spawn();
+        Process { child: child.unwrap(), ports_file: self.path("ports.json") }
+    }
+
     fn spawn(&self, line: &str, name: &str, input: &str) -> Process {
+        let child = self.command(line, name, input).spawn();
+        Process { child: child.unwrap(), ports_file: self.path("ports.json") }
+    }
+
+    /// Its streams are files, so that it never waits for the test.
+    fn command(&self, line: &str, name: &str, input: &str) -> Command {
         let stream = |extension| self.path(name).with_extension(extension);
         fs::write(stream("in"), input).unwrap();
 
-        let child = Command::new(env!("CARGO_BIN_EXE_ottla"))
+        let mut command = Command::new(env!("CARGO_BIN_EXE_ottla"));
+        command
             .args(line.split_whitespace())
             .current_dir(&self.dir)
             .env_clear()
@@ -172,9 +185,8 @@ impl Machine {
             .env("XDG_CONFIG_HOME", self.dir.path())
             .stdin(File::open(stream("in")).unwrap())
             .stdout(File::create(stream("out")).unwrap())
-            .stderr(File::create(stream("err")).unwrap())
-            .spawn();
-        Process { child: child.unwrap(), ports_file: self.path("ports.json") }
+            .stderr(File::create(stream("err")).unwrap());
+        command
     }
 
     pub fn get(&self, path: &str) -> Response {

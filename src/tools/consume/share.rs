@@ -75,7 +75,7 @@ async fn consume(
     while remaining > 0 {
         let polled = tokio::select! {
             biased;
-            _ = stop.next_signal() => break,
+            signal = stop.next_signal() => return arguments.outcome_of(signal),
             polled = member.poll(POLL_MAX, remaining.min(RECORDS_MAX) as usize) => polled,
         };
         let records = polled.map_err(failed(&what))?;
@@ -120,7 +120,7 @@ impl Held<'_> {
             }
             (self.writing, self.waiting) = self.waiting.split_at(count);
 
-            output = match self.write(output, text, stop).await {
+            output = match self.write(output, text, arguments, stop).await {
                 Written::All(output) => output,
                 Written::Partly(failure) => {
                     self.answer_written(Acknowledge::Release);
@@ -140,6 +140,7 @@ impl Held<'_> {
         &mut self,
         mut output: Printer,
         text: Vec<u8>,
+        arguments: &Arguments,
         stop: &mut StopSignals,
     ) -> Written {
         let (done, mut outcome) = oneshot::channel();
@@ -163,7 +164,10 @@ impl Held<'_> {
             tokio::select! {
                 biased;
                 written = &mut outcome => return written.expect("writing does not panic"),
-                _ = &mut stopped => return Written::Nothing(Failure::OutputClosed),
+                signal = &mut stopped => {
+                    let failure = arguments.outcome_of(signal).err();
+                    return Written::Nothing(failure.unwrap_or(Failure::OutputClosed));
+                }
                 () = sleep_until(self.renew_at) => self.renew().await,
             }
         }
