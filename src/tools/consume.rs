@@ -195,6 +195,8 @@ pub async fn run(session: Session, mut arguments: Arguments) -> Result<(), Failu
             }
             polled = source.poll(remaining) => polled,
         };
+        warn_of_missed(source.consumer());
+
         let what = || format!("reading {} stopped", arguments.topics.join(", "));
         // Every returned record that matches is printed, because the commit covers all of them.
         let shown = match polled {
@@ -225,6 +227,18 @@ pub async fn run(session: Session, mut arguments: Arguments) -> Result<(), Failu
     }
     let closed = source.close(done.is_ok()).await;
     done.and(closed).and(interruption)
+}
+
+/// Retention or a trim may overtake a slow reader, and leave a hole in its output.
+pub(crate) fn warn_of_missed(consumer: &mut Consumer<TokioEnv>) {
+    for ((topic, partition), offsets) in consumer.take_missed() {
+        output::warn(&format!(
+            "offsets {} to {} of {}-{partition} were deleted before they were read",
+            offsets.start,
+            offsets.end.0 - 1,
+            consumer.topics()[&topic].name
+        ));
+    }
 }
 
 fn render(records: &[Shown], format: &RecordFormat, is_json: bool) -> Vec<u8> {

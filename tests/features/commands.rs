@@ -148,3 +148,14 @@ fn a_signal_fails_a_consumer_that_was_to_read_to_the_end() {
     let rest = machine.run("consume long -e -g export").lines().count();
     assert_eq!(printed + rest, LONG_TOPIC_RECORDS, "what was printed is committed");
 }
+
+#[test]
+fn a_consumer_names_the_records_that_were_deleted_while_it_was_reading() {
+    let machine = with_long_topic();
+    let trim = |_: &Process| drop(machine.run("topic trim long --before 5990 --yes"));
+
+    let (code, printed) = disturbed(&machine, "consume long -e", trim);
+    assert_eq!(code, Some(0));
+    let warning = format!("offsets {} to 5989 of long-0 were deleted", printed - 10);
+    assert!(machine.read("piped.err").contains(&warning), "{}", machine.read("piped.err"));
+}

@@ -58,6 +58,8 @@ pub struct Consumer<E: Env> {
     last_epochs: BTreeMap<(TopicId, u32), LeaderEpoch>,
     /// Partitions whose position is not in the log any more, and has to be found again.
     out_of_range: BTreeSet<(TopicId, u32)>,
+    /// The offsets that were deleted before they were read, from the first to the last.
+    missed: BTreeMap<(TopicId, u32), Range<Offset>>,
     fetches: Vec<PendingFetch>,
     /// Records that were fetched and not returned yet.
     records: VecDeque<ConsumedRecord>,
@@ -88,6 +90,7 @@ impl<E: Env> Consumer<E> {
             ends: None,
             last_epochs: BTreeMap::new(),
             out_of_range: BTreeSet::new(),
+            missed: BTreeMap::new(),
             fetches: Vec::new(),
             records: VecDeque::new(),
             log_append_batches: Vec::new(),
@@ -132,6 +135,7 @@ impl<E: Env> Consumer<E> {
         self.positions.clear();
         self.last_epochs.clear();
         self.out_of_range.clear();
+        self.missed.clear();
         self.fetches.clear();
         self.records.clear();
         for (topic, offsets) in partitions {
@@ -188,6 +192,12 @@ impl<E: Env> Consumer<E> {
     /// Where the batch is for which `poll` has last returned [`CallError::Batch`] or [`CallError::Record`].
     pub fn damaged_at(&self) -> Option<&FetchTarget> {
         self.damaged_at.as_ref()
+    }
+
+    /// The offsets that were passed over since the last call, because they had been deleted.
+    #[doc(hidden)]
+    pub fn take_missed(&mut self) -> BTreeMap<(TopicId, u32), Range<Offset>> {
+        std::mem::take(&mut self.missed)
     }
 
     fn may_pass(&mut self, error: &CallError, now: Instant) -> bool {
@@ -251,6 +261,11 @@ impl<E: Env> Consumer<E> {
                 .resolve(&self.topics[&id], Some(&[partition]), Position::At(lost))
                 .await?;
             let found = *nearest.get(&partition).ok_or(CallError::IncompleteResponse)?;
+            if found > lost {
+                let end = found.min(self.end_of(&(id, partition)));
+                self.missed.entry((id, partition)).or_insert(lost..end).end = end;
+            }
+
             self.positions.insert((id, partition), found);
             self.last_epochs.remove(&(id, partition));
             self.out_of_range.pop_first();

@@ -293,7 +293,10 @@ impl Reader {
     /// Waits for records. As in Kafka's tool, brokers that are down are waited for without a limit.
     async fn receive(&mut self, count_max: usize) -> Result<Vec<ConsumedRecord>, Error> {
         loop {
-            match self.poll(count_max).await {
+            let polled = self.poll(count_max).await;
+            crate::consume::warn_of_missed(self.source.consumer());
+
+            match polled {
                 Ok(records) if records.is_empty() => {}
                 Ok(records) => {
                     self.problem = None;
