@@ -112,3 +112,27 @@ fn a_log_is_not_verified_by_a_checkpoint_that_cannot_be_read() {
     assert!(verified.stdout.contains("recovery-point-offset-checkpoint"), "{verified:?}");
     verified.fails(CHECK_FAILED, "corrupt");
 }
+
+#[test]
+fn kafkas_tools_do_not_take_a_partition_without_a_leader_for_an_empty_one() {
+    let [one, mut two] = Machine::cluster("");
+    one.run("topic create orders --partitions 2 --replication-factor 1");
+    one.run("cluster health --wait=60s");
+
+    let flags = format!("--bootstrap-server {} --topic orders", one.address());
+    let offsets = format!("kafka-get-offsets {flags}");
+    let consumer = format!("kafka-console-consumer {flags} --from-beginning --timeout-ms 500");
+    assert_eq!(one.run(&offsets).lines().count(), 2);
+    one.run(&consumer);
+
+    two.kill();
+    eventually("broker 2 is fenced", || one.try_run("cluster unregister 2 --yes").code == Some(0));
+
+    let partial = one.try_run(&offsets);
+    assert_eq!(partial.stdout.lines().count(), 1, "{partial:?}");
+    partial.fails(1, "1 of 2 offsets are unknown");
+    eventually("the consumer fails", || {
+        let consumed = one.try_run(&consumer);
+        consumed.code == Some(1) && consumed.stderr.contains("there may be more records")
+    });
+}

@@ -24,6 +24,7 @@ use super::connection::{Brokers, Connection, is_temporary};
 use super::error::{Error, fail};
 use super::properties::{Properties, invalid};
 use super::{arguments, java, print};
+use crate::consume::warn_of_missed;
 use crate::output;
 use crate::position::now_ms;
 use crate::signals::StopSignals;
@@ -209,6 +210,8 @@ struct Reader {
     next_refresh: Instant,
     /// The last error that was reported and is being retried.
     problem: Option<String>,
+    /// Whether the last poll has failed for want of a broker or a leader.
+    is_cut_off: bool,
     printed: u64,
     /// Whether the positions are behind records that were not printed, so that they must not be committed.
     has_unprinted: bool,
@@ -233,6 +236,7 @@ impl Reader {
             known: None,
             next_refresh,
             problem: None,
+            is_cut_off: false,
             printed: 0,
             has_unprinted: false,
         };
@@ -268,6 +272,9 @@ impl Reader {
                 () = idle => {
                     let timed_out = Error::refused(ErrorCode::RequestTimedOut, Some("no record within --timeout-ms"));
                     output::print_line(&timed_out.with_class());
+                    if self.is_cut_off || self.source.consumer().is_failing() {
+                        return fail("there may be more records: a broker or a leader is missing");
+                    }
                     return Ok(None);
                 }
             };
@@ -294,7 +301,9 @@ impl Reader {
     async fn receive(&mut self, count_max: usize) -> Result<Vec<ConsumedRecord>, Error> {
         loop {
             let polled = self.poll(count_max).await;
-            crate::consume::warn_of_missed(self.source.consumer());
+            warn_of_missed(self.source.consumer());
+            self.is_cut_off =
+                polled.as_ref().is_err_and(|error| is_temporary(error) && !is_unknown_topic(error));
 
             match polled {
                 Ok(records) if records.is_empty() => {}

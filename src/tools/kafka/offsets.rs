@@ -102,14 +102,22 @@ impl Arguments {
         let why =
             found.error.map_or_else(|| "it has no leader".to_owned(), |error| error.to_string());
 
+        let mut unknown = 0;
         for partition in &partitions {
             let Partition { topic, index, .. } = partition;
             match found.offsets.get(&partition.id()).copied() {
                 // No record is that new.
                 Some(..0) => {}
                 Some(offset) => print_line(&format!("{topic}:{index}:{offset}"))?,
-                None => output::warn(&format!("the offset of {topic}-{index} is left out: {why}")),
+                None => {
+                    output::warn(&format!("the offset of {topic}-{index} is left out: {why}"));
+                    unknown += 1;
+                }
             }
+        }
+
+        if unknown > 0 {
+            return fail(format!("{unknown} of {} offsets are unknown", partitions.len()));
         }
         Ok(())
     }
