@@ -13,6 +13,9 @@ use super::model::Invalid;
 /// Each batch has these steps, and more for each of its bytes.
 const STEPS_BASE: u64 = 500_000;
 const STEPS_PER_BYTE: u64 = 3;
+/// So many of a byte's steps are kept for its own payload. Otherwise one costly record would let
+/// all later ones of its batch in unread.
+const RESERVED_STEPS_PER_BYTE: u64 = 2;
 
 /// Of the states that the patterns of one batch have built. Beyond it they begin again.
 const AUTOMATA_BYTES_MAX: usize = 16 << 20;
@@ -20,8 +23,10 @@ const AUTOMATA_BYTES_MAX: usize = 16 << 20;
 const STATE_STEPS: usize = 10;
 
 pub struct Budget {
-    /// `None` once a step has been refused. No later one is granted.
+    /// `None` once a step has been refused. No later one is granted to that payload.
     steps: Option<u64>,
+    /// For the payloads that have not begun.
+    reserved_steps: u64,
     /// By the address of the automaton. The states are built anew for each batch, because their
     /// cost must not depend on earlier batches.
     automata: BTreeMap<usize, Automaton>,
@@ -41,8 +46,27 @@ struct Automaton {
 }
 
 impl Budget {
+    /// For one payload.
     pub fn for_bytes(bytes: usize) -> Budget {
         Budget::of_steps(STEPS_BASE + STEPS_PER_BYTE * bytes as u64)
+    }
+
+    /// For several payloads, each of which starts with `begin_payload`.
+    pub(super) fn for_batch(bytes: usize) -> Budget {
+        let shared_steps = STEPS_BASE + (STEPS_PER_BYTE - RESERVED_STEPS_PER_BYTE) * bytes as u64;
+        let reserved_steps = RESERVED_STEPS_PER_BYTE * bytes as u64;
+        Budget { reserved_steps, ..Budget::of_steps(shared_steps) }
+    }
+
+    /// Adds the steps that were kept for a payload to what the earlier ones have left.
+    pub(super) fn begin_payload(&mut self, bytes: usize) {
+        let own_steps = self.reserved_steps.min(RESERVED_STEPS_PER_BYTE * bytes as u64);
+        self.reserved_steps -= own_steps;
+        self.steps = Some(self.steps.unwrap_or(0) + own_steps);
+    }
+
+    pub(super) fn forfeit_reserve(&mut self) {
+        self.reserved_steps = 0;
     }
 
     /// For work that other limits bound.
@@ -51,7 +75,12 @@ impl Budget {
     }
 
     fn of_steps(steps: u64) -> Budget {
-        Budget { steps: Some(steps), automata: BTreeMap::new(), automata_bytes: 0 }
+        Budget {
+            steps: Some(steps),
+            reserved_steps: 0,
+            automata: BTreeMap::new(),
+            automata_bytes: 0,
+        }
     }
 
     pub fn is_spent(&self) -> bool {
@@ -76,8 +105,9 @@ impl Budget {
 
         let address = Arc::as_ptr(dfa).addr();
         if !self.automata.contains_key(&address) {
+            self.spend(300 + dfa.get_nfa().states().len())?;
             let cache = dfa.create_cache();
-            self.spend(300 + cache.memory_usage() / 16 + dfa.get_nfa().states().len())?;
+            self.spend(cache.memory_usage() / 16)?;
             self.automata_bytes += cache.memory_usage();
             self.automata
                 .insert(address, Automaton { _dfa: dfa.clone(), cache, state_bytes_max: 0 });
@@ -113,8 +143,9 @@ impl Automaton {
                 continue;
             }
 
-            let built = self.measured(dfa, |cache| dfa.next_state(cache, state, byte).ok());
+            // It is paid beforehand, or each payload of a batch could build one state for nothing.
             take(steps, STATE_STEPS + 2 * self.state_bytes_max + row_bytes(dfa) / 16)?;
+            let built = self.measured(dfa, |cache| dfa.next_state(cache, state, byte).ok());
             let Some(built) = built else { return Ok(None) };
             state = built;
         }

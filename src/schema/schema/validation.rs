@@ -30,6 +30,8 @@ const ANY_RATIO_BYTES: usize = 1 << 20;
 /// What a payload takes of the budget beside its bytes, and what putting a violation into words takes.
 const PAYLOAD_STEPS: usize = 10;
 const VIOLATION_STEPS: usize = 150;
+/// A shorter key or value counts as this long, so that its own steps cover `PAYLOAD_STEPS`.
+const BUDGET_BYTES_MIN: usize = 12;
 
 pub enum Lookup {
     /// Not known here. The registry must be asked.
@@ -119,7 +121,7 @@ pub fn check(
 
     let mut record_bytes = 0;
     let report = walk(batch, &mut checks, |check, record| {
-        record_bytes += check.part.of(record).map_or(0, |bytes| bytes.len());
+        record_bytes += check.budget_bytes(record);
         check.check(record, lookup, None)
     });
 
@@ -130,8 +132,11 @@ pub fn check(
 
     let sent_bytes = batch.size_bytes() as usize;
     let bytes_max = ANY_RATIO_BYTES.max(COMPRESSION_RATIO_MAX * sent_bytes);
-    let mut budget = Budget::for_bytes(record_bytes.min(bytes_max));
-    walk(batch, &mut checks, |check, record| check.check(record, lookup, Some(&mut budget)))
+    let mut budget = Budget::for_batch(record_bytes.min(bytes_max));
+    walk(batch, &mut checks, |check, record| {
+        budget.begin_payload(check.budget_bytes(record));
+        check.check(record, lookup, Some(&mut budget))
+    })
 }
 
 fn walk(
@@ -177,6 +182,11 @@ fn walk(
 }
 
 impl PartCheck<'_> {
+    /// What the record adds to the budget of its batch.
+    fn budget_bytes(&self, record: &Record) -> usize {
+        self.part.of(record).map_or(0, |bytes| bytes.len().max(BUDGET_BYTES_MIN))
+    }
+
     /// Checks the payload, too, if it gets a budget.
     fn check(
         &mut self,
@@ -281,9 +291,6 @@ fn membership(
 }
 
 fn check_payload(resolved: &Resolved, frame: &Frame<'_>, budget: &mut Budget) -> Outcome {
-    if budget.is_spent() {
-        return Outcome::Unchecked;
-    }
     let Some(schema) = resolved.parsed() else { return Outcome::Unchecked };
 
     let message = frame.message(schema);
@@ -295,9 +302,52 @@ fn check_payload(resolved: &Resolved, frame: &Frame<'_>, budget: &mut Budget) ->
         Validity::Valid => Outcome::Passed,
         Validity::Unchecked => Outcome::Unchecked,
         Validity::Invalid(why) => {
-            // The violation stands, also if its words have taken the last steps.
-            _ = budget.spend(VIOLATION_STEPS);
+            // The violation stands, also if its words have taken the last steps. The reserve
+            // ends then, because it could not pay for the words of further ones.
+            if budget.spend(VIOLATION_STEPS).is_err() {
+                budget.forfeit_reserve();
+            }
             Outcome::Refused(Refusal::Payload(frame.schema, why.0))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+    use crate::schema::Format;
+    use crate::schema::content::Content;
+
+    /// Of a batch whose schema is an Avro array of nulls.
+    fn report_of(payloads: &[&[u8]]) -> Report {
+        let text = r#"{"type": "array", "items": "null"}"#.to_owned();
+        let content = Content { format: Format::Avro, text, ..Content::default() };
+        let mut resolved = Resolved::new(content, Vec::new());
+        resolved.subjects.insert("t-value".to_owned());
+        let resolved = Arc::new(resolved);
+
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        for payload in payloads {
+            let value = Some([&b"\0\0\0\0\x01"[..], payload].concat().into());
+            builder.push(NewRecord { timestamp_ms: 0, key: None, value, headers: Vec::new() });
+        }
+        let batch = Batch::parse(&builder.build()).unwrap();
+
+        let mode = ValidationMode::Payload;
+        let rules = SchemaRules { key: None, value: Some(NameStrategy::Topic), mode };
+        check(&batch, "t", &rules, &mut |_| Lookup::Found(resolved.clone()))
+    }
+
+    #[test]
+    fn costly_records_do_not_let_the_rest_of_their_batch_in() {
+        let ten_thousand_nulls: &[u8] = b"\xa0\x9c\x01\0";
+        let mut payloads = vec![ten_thousand_nulls; 200];
+        payloads.push(b"\x02\0");
+        payloads.push(b"\x02\0rest");
+
+        let report = report_of(&payloads);
+        assert!((100..200).contains(&report.unchecked_count), "{report:?}");
+        assert_eq!((report.violation_count, report.violations[0].index), (1, 201));
     }
 }
