@@ -94,6 +94,9 @@ impl<'a> Decoder<'a> {
 
     /// Checks a value as `write` does.
     fn skip(&mut self, id: TypeId, depth: usize) -> Result<(), Fault> {
+        // The batch pays for the values that are there, and not for a count that a payload claims.
+        self.budget.spend(1).map_err(|Spent| Fault::Spent)?;
+
         match &self.chosen(id)?.kind {
             Kind::Null => {}
             Kind::Boolean => _ = self.reader.boolean()?,
@@ -297,7 +300,7 @@ impl<'a> Decoder<'a> {
 
     fn spend(&mut self, values: u64) -> Result<(), Fault> {
         self.value_budget = self.value_budget.checked_sub(values).ok_or(Fault::TooManyValues)?;
-        self.budget.spend(1 + values as usize).map_err(|Spent| Fault::Spent)
+        self.budget.spend(1).map_err(|Spent| Fault::Spent)
     }
 
     fn check_size(&self, json: &[u8]) -> Result<(), Fault> {

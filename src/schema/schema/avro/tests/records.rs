@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::schema::avro::wire::write_long;
+use crate::schema::budget::Budget;
+use crate::schema::model::Validity;
 
 fn logical(base: &str, name: &str) -> String {
     format!("{{'type':'{base}','logicalType':'{name}'}}")
@@ -17,6 +19,15 @@ fn assert_both_ways(schema: &str, payload: &[u8], value: &str) {
     let schema = parsed(schema);
     assert_eq!(decoded(&schema, payload), Ok(json(value)));
     assert_eq!(encoded(&schema, value).as_deref(), Ok(payload), "{value}");
+}
+
+#[test]
+fn a_false_count_of_items_is_invalid_although_it_exceeds_the_budget() {
+    let schema = parsed("{'type':'array','items':'string'}");
+    let payload = [long(700_000), vec![0xff; 45_000]].concat();
+
+    let validity = schema.check(&payload, &[], &mut Budget::for_bytes(payload.len()));
+    assert!(matches!(validity, Validity::Invalid(_)), "{validity:?}");
 }
 
 #[test]
