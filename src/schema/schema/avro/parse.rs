@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use md5::{Digest, Md5};
+
 use super::defaults;
 use super::logical::Logical;
 use super::types::{
@@ -330,6 +332,12 @@ impl Parser {
             record.required_count += usize::from(field.default.is_none());
             record.fields.push(field);
         }
+
+        let digest = record
+            .places
+            .keys()
+            .fold(Md5::new(), |digest, name| digest.chain_update(name).chain_update([0]));
+        record.names_digest = digest.finalize().into();
         Ok(record)
     }
 

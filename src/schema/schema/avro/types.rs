@@ -87,6 +87,8 @@ pub(super) struct Record {
     pub places: BTreeMap<String, usize>,
     /// How many fields have no default.
     pub required_count: usize,
+    /// Records with the same names of fields, in any order, have the same one.
+    pub names_digest: [u8; 16],
 }
 
 #[derive(Debug)]

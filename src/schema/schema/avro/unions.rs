@@ -11,6 +11,8 @@ use crate::schema::json::{Comments, Json};
 
 /// In a wider union all values but null have a name, so that none is compared with all branches.
 const COMPARED_BRANCHES_MAX: usize = 16;
+/// The same for a value that is a record, whose comparison costs much less.
+const COMPARED_RECORDS_MAX: usize = 256;
 
 /// The kinds of JSON that several branches can have, as bits.
 const NUMBER: u8 = 1;
@@ -50,18 +52,28 @@ pub(super) fn naming(
     if matches!(chosen.kind, Kind::Null) || !may_name(schema, branches) {
         return Naming::Plain;
     }
-    if branches.len() > COMPARED_BRANCHES_MAX {
+    let is_record = matches!(chosen.kind, Kind::Record(_));
+    if branches.len() > if is_record { COMPARED_RECORDS_MAX } else { COMPARED_BRANCHES_MAX } {
         return Naming::Named;
     }
 
     let types = || branches.iter().map(|branch| &schema[*branch]);
-    let record_count = || types().filter(|branch| matches!(branch.kind, Kind::Record(_))).count();
+    let records = || {
+        types().filter_map(|branch| match &branch.kind {
+            Kind::Record(record) => Some(record),
+            _ => None,
+        })
+    };
     let is_branch_name = |name: &str| types().any(|branch| is_called(branch, name));
     let is_named = match &chosen.kind {
         Kind::Record(record) => {
-            record_count() > 1 || matches!(&record.fields[..], [only] if is_branch_name(&only.name))
+            // The encoder prefers the records that have exactly the members of an object.
+            let alike = records().filter(|other| other.names_digest == record.names_digest);
+            alike.count() > 1 || matches!(&record.fields[..], [only] if is_branch_name(&only.name))
         }
-        Kind::Map(_) => record_count() > 0 || first_key(payload).is_some_and(is_branch_name),
+        Kind::Map(_) => {
+            records().next().is_some() || first_key(payload).is_some_and(is_branch_name)
+        }
         Kind::Boolean | Kind::Array(_) => false,
         _ => return Naming::IfMistakable,
     };

@@ -126,6 +126,26 @@ fn a_value_names_its_branch_only_if_it_could_be_taken_for_another() {
 }
 
 #[test]
+fn a_record_of_a_union_stands_alone_if_no_other_has_the_same_fields() {
+    let order = field("order", "'long'");
+    let note = "{'name':'note','type':'long','default':0}";
+    let mut events = vec![record("Noted", &format!("{order},{note}")), record("Paid", &order)];
+    events.extend(
+        (0..30)
+            .map(|number| record(&format!("E{number}"), &field(&format!("f{number}"), "'long'"))),
+    );
+
+    let union = format!("[{}]", events.join(","));
+    assert_both_ways(&union, &[0, 14, 2], "{'order':7,'note':1}");
+    assert_both_ways(&union, &[2, 14], "{'order':7}");
+    assert_both_ways(&union, &[4, 14], "{'f0':7}");
+
+    let reordered = record("Reordered", &format!("{note},{order}"));
+    let union = format!("[{},{reordered}]", events[0]);
+    assert_both_ways(&union, &[2, 2, 14], "{'Reordered':{'note':1,'order':7}}");
+}
+
+#[test]
 fn encoding_applies_defaults_and_names_what_is_wrong() {
     let inner = format!("['null',{}],'default':null", record("n.S", &field("x", "'int'")));
     let fields =
