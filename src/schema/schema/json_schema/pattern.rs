@@ -237,6 +237,7 @@ fn translate_escape(characters: &mut std::str::Chars<'_>, is_in_class: bool, out
         's' | 'S' => out.extend(["[", negation, SPACES, "]"]),
         'b' if is_in_class => out.push_str(r"\x08"),
         'b' => out.push_str(r"(?-u:\b)"),
+        'B' if !is_in_class => out.push_str(r"(?-u:\B)"),
         '0' => out.push_str(r"\x00"),
         'a' => out.push_str(r"\x07"),
         'k' if rest.starts_with('<') => out.push_str(r"\1"),

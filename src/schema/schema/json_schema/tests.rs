@@ -118,6 +118,13 @@ fn what_only_validation_needs_is_accepted_and_leaves_records_unchecked() {
 }
 
 #[test]
+fn a_letter_beyond_ascii_does_not_leave_word_boundaries_unchecked() {
+    let schema = parse(json!({"pattern": r"^\b\w+\B.$"}));
+    assert!(accepts(&schema, json!("ab")));
+    assert!(!accepts(&schema, json!("aé")));
+}
+
+#[test]
 fn a_keyword_that_cannot_be_evaluated_decides_nothing() {
     let unknown = json!({"pattern": "(?=a)"});
     let schema = parse(json!({"$schema": DRAFT_2020, "properties": {
