@@ -88,10 +88,10 @@ class Program:
         self.process.communicate()
 
 
-def go_command() -> list[str]:
+def go_command(folder: str = "go") -> list[str]:
     """Unoptimized, because the first build compiles Go's own library, too."""
-    program = TARGET / "ci/schema-serializer"
-    subprocess.run(["go", "build", "-gcflags=all=-N -l -dwarf=false", "-o", program, "."], cwd=HERE / "go", check=True)
+    program = TARGET / f"ci/schema-serializer-{folder}"
+    subprocess.run(["go", "build", "-gcflags=all=-N -l -dwarf=false", "-o", program, "."], cwd=HERE / folder, check=True)
     return [str(program)]
 
 

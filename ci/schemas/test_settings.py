@@ -9,7 +9,7 @@ import pytest
 from confluent_kafka.schema_registry import header_schema_id_serializer
 
 from .samples import SAMPLES, order
-from .serializers import Program, Python, Topic, node_command
+from .serializers import Program, Python, Topic, go_command, node_command
 
 METADATA = {"properties": {"major": "1"}, "tags": {"shop.Order.item": ["PII"]}}
 SETTINGS = {
@@ -26,6 +26,14 @@ def confluent_node():
     if not shutil.which("npm"):
         pytest.skip("npm is not installed")
     with closing(Program(node_command("confluent_node"))) as program:
+        yield program
+
+
+@pytest.fixture(scope="module")
+def confluent_go():
+    if not shutil.which("go"):
+        pytest.skip("go is not installed")
+    with closing(Program(go_command("confluent_go"))) as program:
         yield program
 
 
@@ -79,6 +87,29 @@ def test_node_registers_a_schema_and_then_only_looks_it_up(confluent_node, regis
     first = confluent_node.serialize(topic, value, {IN_HEADER: True})
     assert confluent_node.serialize(topic, value, {IN_HEADER: True, "auto.register.schemas": False}) == first
     assert Python().deserialize(topic, first) == value
+
+
+@pytest.mark.parametrize("place", ["prefix", "header"])
+@pytest.mark.parametrize("setting", ["latest", "latest-with-metadata"])
+def test_go_finds_the_version(confluent_go, registry, setting, place):
+    topic, entry = registered(registry, "avro")
+
+    record = confluent_go.serialize(topic, order("go"), SETTINGS[setting] | {IN_HEADER: place == "header"})
+    assert_names(registry, topic, entry, record, place)
+    assert confluent_go.deserialize(topic, record) == Python().deserialize(topic, record) == order("go")
+
+
+@pytest.mark.parametrize("place", ["prefix", "header"])
+def test_go_registers_a_schema_and_then_only_looks_it_up(confluent_go, registry, place):
+    topic = Topic(f"orders-{uuid.uuid4().hex[:8]}", SAMPLES["avro"], [registry.url])
+    options = {IN_HEADER: place == "header"}
+
+    first = confluent_go.serialize(topic, order("go"), options)
+    assert confluent_go.serialize(topic, order("go"), options | SETTINGS["no-registration"]) == first
+
+    _, entry = registry.call("GET", f"/subjects/{topic.name}-value/versions/1")
+    assert_names(registry, topic, entry, first, place)
+    assert confluent_go.deserialize(topic, first) == Python().deserialize(topic, first) == order("go")
 
 
 def test_a_registration_as_java_8_sends_it_gets_all_that_its_header_needs(registry):
