@@ -109,3 +109,29 @@ def test_a_commit_without_a_copy_is_cut_out_as_the_manual_says(new):
 
     ottla(node.start(), "produce", "t", stdin="b\n")
     assert ottla(node, "consume", "t", "-g", "kept", "--from-beginning", "-e").stdout == "b\n"
+
+
+def test_a_crash_of_three_replicas_with_new_corrupt_batches_costs_no_record(new):
+    cluster = new({"replica.high.watermark.checkpoint.interval.ms": 100}, nodes=3).start()
+    create(cluster, "t", {"min.insync.replicas": 3}, "-r", 3)
+    for number in range(8):
+        ottla(cluster, "produce", "t", stdin=str(number))
+
+    def is_checkpointed(node):
+        return "\nt 0 8\n" in (node.data / "replication-offset-checkpoint").read_text()
+
+    wait_for_each(cluster.nodes.values(), is_checkpointed)
+    for node in cluster.nodes.values():
+        node.kill()
+
+    # A corrupt length or magic byte keeps its log from opening.
+    places = zip(cluster.nodes.values(), (1, 3, 5), (FIELDS[1], FIELDS[3], FIELDS[4]), strict=True)
+    corrupt = []
+    for node, number, field in places:
+        corrupt.append(stored_batches(node, "t-0")[number])
+        corrupt[-1].corrupt(field)
+
+    cluster.start()
+    wait_for_each(corrupt, lambda batch: batch.is_intact(), 60)
+    cluster.wait_until_in_sync("t")
+    assert ottla(cluster, "consume", "t", "-e").stdout == "".join(f"{number}\n" for number in range(8))
