@@ -78,9 +78,10 @@ impl ReplicaRepair {
         let image = self.cluster.image();
         let mut lost: BTreeMap<TopicId, Vec<i32>> = BTreeMap::new();
         let is_active = |id| image.active_epoch(id).is_some();
-        for (id, index) in
-            self.storage.partitions.damaged().iter().map(LogToOpen::id).collect::<Vec<_>>()
-        {
+        let mut damaged = self.storage.partitions.damaged();
+        // A replica that is about to be repaired stays in sync: the others may have lost their ends.
+        damaged.retain(|log| !log.awaits_repair);
+        for (id, index) in damaged.iter().map(LogToOpen::id) {
             let Some(topic) = image.topic_by_id(id) else { continue };
             let Some(partition) = topic.partition(index) else { continue };
             if !must_report(partition, self.cluster.node, is_active) {

@@ -53,7 +53,7 @@ pub struct LogToOpen {
     last_stop: Option<LastStop>,
     /// Why the damaged log could not be set aside.
     pub(super) last_error: Option<String>,
-    /// The damaged log is not set aside yet, because a repair of one segment may be enough.
+    /// The damaged log is neither reported as lost nor set aside yet, because a repair of one segment may be enough.
     pub awaits_repair: bool,
 }
 

@@ -77,7 +77,7 @@ impl Storage {
         Ok(())
     }
 
-    /// Allows the quarantine of a log whose repair has failed.
+    /// Allows that a log whose repair has failed is reported as lost, and quarantined.
     pub async fn on_refill_failed(&self, log: &LogToOpen) {
         let _locked = self.lock_replicas().await;
         let Some(mut log) = self.still_damaged(log) else { return };

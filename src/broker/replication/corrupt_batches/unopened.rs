@@ -10,7 +10,6 @@ use crate::log::patch::{Fit, Patch, PatchError};
 use crate::log::segment::{FileKind, segment_path};
 use crate::partition::corruption::Survey;
 use crate::partition::repair::RepairError;
-use crate::replication::damaged_replicas::is_replaceable;
 use crate::storage::open::LogToOpen;
 
 impl BatchRepair {
@@ -27,7 +26,7 @@ impl BatchRepair {
             return self.on_settled(segment, 0, schedule);
         };
 
-        // The image is taken first: a failure says little if the leader came only during the attempt.
+        // The image is taken first: a failure says little if a peer came only during the attempt.
         let image = self.cluster.image();
         let Some(registration) = image.partition(id.0, id.1) else {
             // A start opens its logs before it publishes their image.
@@ -58,7 +57,8 @@ impl BatchRepair {
         if failure.is_log_due {
             log_unrepaired(&partition, &file.display(), &survey.holes[0], &error);
         }
-        if failure.is_lasting && is_replaceable(registration, self.cluster.node) {
+        let is_active_peer = |id| id != self.cluster.node && image.active_epoch(id).is_some();
+        if failure.is_lasting && registration.complete_replicas().any(is_active_peer) {
             self.storage.on_refill_failed(&log).await;
         }
     }

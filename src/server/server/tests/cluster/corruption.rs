@@ -355,3 +355,21 @@ fn the_only_copy_is_truncated_at_its_damage_when_the_checkpoints_lose_its_lines(
         assert_eq!(read.expect("the log is opened"), test.writer.written[..4]);
     });
 }
+
+#[test]
+fn a_replica_that_has_lost_its_end_does_not_outvote_those_that_await_a_repair() {
+    run(async {
+        for short in 1..=3 {
+            let mut test = Written::on(&[1, 2, 3], &[]).await;
+            sleep(HIGH_WATERMARKS_CHECKPOINTED).await;
+
+            test.crash_all(|test, id, disk| {
+                let (batch, byte) = if id == short { (9, RECORDS) } else { (2 * id, MAGIC) };
+                disk.flip_bit(Path::new(OLD), test.position(batch) + byte);
+            })
+            .await;
+
+            test.expect_whole().await;
+        }
+    });
+}
