@@ -18,6 +18,11 @@ def log_bytes(node):
     return directory["topics"][0]["partitions"][0]["partition_size"]
 
 
+def has_checkpointed(node, high_watermark):
+    checkpoint = node.data / "replication-offset-checkpoint"
+    return checkpoint.exists() and f"\nt 0 {high_watermark}\n" in checkpoint.read_text()
+
+
 def test_three_corrupt_replicas_become_whole_and_hide_aborted_records(new):
     cluster = new(SCRUBBED, nodes=3).start()
     create(cluster, "t", {"min.insync.replicas": 3}, "-r", 3)
@@ -117,10 +122,7 @@ def test_a_crash_of_three_replicas_with_new_corrupt_batches_costs_no_record(new)
     for number in range(8):
         ottla(cluster, "produce", "t", stdin=str(number))
 
-    def is_checkpointed(node):
-        return "\nt 0 8\n" in (node.data / "replication-offset-checkpoint").read_text()
-
-    wait_for_each(cluster.nodes.values(), is_checkpointed)
+    wait_for_each(cluster.nodes.values(), lambda node: has_checkpointed(node, 8))
     for node in cluster.nodes.values():
         node.kill()
 
@@ -135,3 +137,15 @@ def test_a_crash_of_three_replicas_with_new_corrupt_batches_costs_no_record(new)
     wait_for_each(corrupt, lambda batch: batch.is_intact(), 60)
     cluster.wait_until_in_sync("t")
     assert ottla(cluster, "consume", "t", "-e").stdout == "".join(f"{number}\n" for number in range(8))
+
+
+def test_a_start_names_committed_records_that_the_end_of_a_log_has_lost(new):
+    node = new({"replica.high.watermark.checkpoint.interval.ms": 100}).start()
+    for value in ("kept", "lost"):
+        ottla(node, "produce", "t", stdin=value)
+    wait_until(lambda: has_checkpointed(node, 2))
+    node.kill()
+
+    stored_batches(node, "t-0")[1].corrupt(FIELDS[-1])
+    assert consumed(node.start(), "t") == "kept\n"
+    assert "committed records at the end of a log are missing" in node.log.read_text()

@@ -27,6 +27,7 @@ use crate::env::erased::DynEnv;
 use crate::env::{Branches, Env, probe};
 use crate::log::Log;
 use crate::log::recovery::{CheckpointState, KnownState, OpenError, RecoveredLog};
+use crate::log::verify::UNKNOWN_END;
 use crate::log::write_error::{WriteError, is_out_of_resources};
 use crate::metadata::image::MetadataImage;
 use crate::metadata::topic::{self, Topic};
@@ -407,6 +408,11 @@ impl Storage {
         if recovered.truncated_bytes > 0 || !recovered.deleted_segments.is_empty() {
             info!(log = %name, cut_bytes = recovered.truncated_bytes, end = %recovered.end,
                 "log truncated after an unclean shutdown");
+        }
+        if log.end() < synced_end && synced_end != UNKNOWN_END {
+            error!(log = %name, dir = %path.display(), end = %log.end(), %synced_end,
+                "committed records at the end of a log are missing or corrupt: check the disk. \
+                They are lost unless another replica has them");
         }
         self.report_opened((topic.id, name.partition), &log, path, Some(now_ms));
         Ok(OpenedLog { log, high_watermark, corrupt_segments })

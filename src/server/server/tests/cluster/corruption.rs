@@ -338,7 +338,7 @@ fn a_move_keeps_the_removed_replica_only_if_one_that_stays_has_known_damage() {
 }
 
 #[test]
-fn the_only_copy_is_truncated_at_its_damage_when_the_checkpoints_lose_its_lines() {
+fn the_only_copy_is_opened_when_it_is_cut_at_its_damage_as_the_manual_says() {
     run(async {
         let mut test = Written::on(&[1], &[]).await;
         sleep(HIGH_WATERMARKS_CHECKPOINTED).await;
@@ -346,9 +346,7 @@ fn the_only_copy_is_truncated_at_its_damage_when_the_checkpoints_lose_its_lines(
         test.crash_all(|_, _, _| {}).await;
 
         let disk = test.cluster.stop(1).await;
-        for name in ["recovery-point-offset-checkpoint", "replication-offset-checkpoint"] {
-            disk.put(&Path::new("/disk/data").join(name), b"0\n0\n".to_vec());
-        }
+        disk.put(Path::new(OLD), test.intact[..test.position(4)].to_vec());
         test.cluster.start_node(1, disk);
 
         let read = timeout(PATIENCE, test.cluster.read(&test.old, 4)).await;
