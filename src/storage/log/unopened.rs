@@ -20,6 +20,7 @@ use crate::log::verify::{Expected, Piece, SegmentVerifier, UNKNOWN_END};
 use crate::types::Offset;
 
 pub(crate) mod refill;
+mod seen_epochs;
 
 pub(crate) struct UnopenedLog<E: Env> {
     /// All segments count as closed ones.

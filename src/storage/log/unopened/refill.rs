@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use super::UnopenedLog;
+use super::seen_epochs::{LearnedEpochs, SeenEpochs};
 use crate::env::disk::{Disk, File, Open};
 use crate::env::{Env, FileOf};
 use crate::log::checkpoint::LEADER_EPOCH_FILE;
@@ -39,14 +40,6 @@ pub(crate) struct RefillableHoles {
     pub size_bytes: u64,
     pub holes: Vec<Hole>,
     pub rules: PatchRules,
-}
-
-#[derive(Default)]
-struct LearnedEpochs {
-    epochs: LeaderEpochs,
-    /// The epochs that were first seen behind a hole, by the offset of that batch. They may have
-    /// begun in the hole, so nothing tells its own batches from those of a diverged replica.
-    uncertain_starts: Vec<Offset>,
 }
 
 impl<E: Env> UnopenedLog<E> {
@@ -85,42 +78,25 @@ impl<E: Env> UnopenedLog<E> {
 
     /// Takes the epochs below the recovery point from their file, and the others from the batches.
     async fn learn_epochs(&self, known: KnownOffsets) -> io::Result<LearnedEpochs> {
-        let mut learned = LearnedEpochs::default();
-        let mut from = Offset(0);
-        if let Some(mut in_file) = self.epochs_in_file().await? {
-            in_file.truncate_end(known.recovery_point);
-            learned.epochs = in_file;
-            from = known.recovery_point;
-        }
+        let in_file = self.epochs_in_file().await?;
+        let from = if in_file.is_some() { known.recovery_point } else { Offset(0) };
+        let mut earlier = in_file.unwrap_or_default();
+        earlier.truncate_end(from);
 
         let first = self.bases.partition_point(|base| *base <= from).saturating_sub(1);
-        let mut follows_hole = false;
+        let mut seen = SeenEpochs::default();
         for &base in &self.bases[first..] {
             let mut verifier = self.verifier(base, LeaderEpochs::default())?;
             verifier.seek(from).await;
 
             while let Some(piece) = verifier.next_piece().await? {
-                let Piece::Batch(batch) = piece else {
-                    follows_hole = true;
-                    continue;
-                };
-
-                let epoch = batch.leader_epoch();
-                let is_new = learned.epochs.latest().is_none_or(|latest| latest < epoch);
-                if is_new && epoch == LeaderEpoch(0) {
-                    learned.epochs.assign(epoch, self.bases[0]);
-                } else if is_new && (0..=known.epoch_max.0).contains(&epoch.0) {
-                    learned.epochs.assign(epoch, batch.base_offset());
-                    learned.uncertain_starts.extend(follows_hole.then(|| batch.base_offset()));
-                } else if is_new {
-                    // The epoch of this batch is corrupt, so the next survey takes it for a hole.
-                    follows_hole = true;
-                    continue;
+                match piece {
+                    Piece::Batch(batch) => seen.on_batch(batch.base_offset(), batch.leader_epoch()),
+                    Piece::Hole(_) => seen.on_hole(),
                 }
-                follows_hole = false;
             }
         }
-        Ok(learned)
+        Ok(seen.learn(earlier, self.bases[0], known.epoch_max))
     }
 
     async fn epochs_in_file(&self) -> io::Result<Option<LeaderEpochs>> {

@@ -11,6 +11,8 @@ const OLD: &str = "/disk/data/old-0/00000000000000000000.log";
 const OFFSET: usize = 7;
 const LENGTH: usize = 11;
 const EPOCH: usize = 14;
+/// A flip here gives an epoch that the partition may really have had.
+const LOW_EPOCH: usize = 15;
 const MAGIC: usize = 16;
 const RECORDS: usize = 70;
 
@@ -277,7 +279,7 @@ const HIGH_WATERMARKS_CHECKPOINTED: Duration = Duration::from_secs(7);
 #[test]
 fn damage_behind_the_recovery_points_of_all_replicas_costs_no_record() {
     run(async {
-        for byte in [OFFSET, LENGTH, EPOCH, MAGIC, RECORDS] {
+        for byte in [OFFSET, LENGTH, EPOCH, LOW_EPOCH, MAGIC, RECORDS] {
             let mut test = Written::on(&[1, 2, 3], &[]).await;
             sleep(HIGH_WATERMARKS_CHECKPOINTED).await;
 
