@@ -31,7 +31,7 @@ async fn serve(ctx: &RequestContext, call: &[u8]) -> Result<Bytes, ErrorCode> {
         PeerCall::Batches(id, offsets) => Box::pin(ctx.broker.storage().read_intact(id, offsets))
             .await
             .map_or(PeerReply::Refused, PeerReply::Batches),
-        PeerCall::Damaged(ids) => PeerReply::Damaged(ctx.broker.storage().damaged_among(ids)),
+        PeerCall::Whole(ids) => PeerReply::Whole(ctx.broker.storage().whole_among(ids)),
         PeerCall::NextRecord(id, from) => match ctx.broker.storage().partitions.get(id) {
             Some(partition) => {
                 partition.next_record(from).await.map_or(PeerReply::Refused, PeerReply::NextRecord)

@@ -44,8 +44,8 @@ pub(crate) enum PeerCall {
     Schemas(SchemaCall),
     /// For a replica whose own batches at these offsets are corrupt.
     Batches(TopicIdPartition, Range<Offset>),
-    /// For a broker that is about to delete its replicas of these partitions: which have known damage?
-    Damaged(Vec<TopicIdPartition>),
+    /// For a broker that is about to delete its replicas of these partitions: which have no known damage?
+    Whole(Vec<TopicIdPartition>),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -110,7 +110,7 @@ pub enum PeerReply {
     Rest(rest::Reply),
     Schema(Resolution),
     Batches(ReplicaExcerpt),
-    Damaged(Vec<TopicIdPartition>),
+    Whole(Vec<TopicIdPartition>),
 }
 
 impl ClusterView {

@@ -1,7 +1,8 @@
 //! Removes the logs of replicas that a reassignment has taken off this broker.
 //!
-//! A move may rely on replicas whose damage nobody has seen. If one that stays knows of damage, the
-//! removed log may have the last good copy, so it is kept as a stray log, and repairs read it there.
+//! A move may rely on a live replica whose damage nobody has seen. Unless one that stays says that it
+//! knows of none, the removed log may have the last good copy. It is then kept as a stray log, and
+//! repairs read it there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,7 +10,9 @@ use std::time::Duration;
 
 use ottla_base::{error, warn};
 
+use crate::client::CallError;
 use crate::env::Env;
+use crate::env::clock::Clock;
 use crate::peers::cluster::ClusterView;
 use crate::peers::peer_call::{PeerCall, PeerReply};
 use crate::storage::Storage;
@@ -18,8 +21,10 @@ use crate::types::{NodeId, TopicIdPartition};
 
 const LOG_TARGET: &str = "ottla::broker::corrupt_batches";
 
-/// A full disk may wait for the removal.
 const ANSWER_WAIT_MAX: Duration = Duration::from_secs(2);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// So long a removed log waits for a replica that is repaired, paused or restarted.
+const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Removes or keeps the logs in the background.
 pub(crate) fn release(cluster: &Arc<ClusterView>, storage: &Arc<Storage>, logs: Vec<MovedLog>) {
@@ -27,48 +32,66 @@ pub(crate) fn release(cluster: &Arc<ClusterView>, storage: &Arc<Storage>, logs: 
     cluster.env.spawn("release-moved-logs", releasing);
 }
 
-async fn remove_or_keep(cluster: Arc<ClusterView>, storage: Arc<Storage>, logs: Vec<MovedLog>) {
+async fn remove_or_keep(cluster: Arc<ClusterView>, storage: Arc<Storage>, mut logs: Vec<MovedLog>) {
     // The image that has removed the replicas is published before this lock is free.
     drop(storage.lock_replicas().await);
-    let damaged = damaged_elsewhere(&cluster, &logs).await;
+
+    let clock = cluster.env.clock();
+    let deadline = clock.now().after(PATIENCE);
+    loop {
+        let is_last_round = clock.now() >= deadline;
+        let whole = whole_elsewhere(&cluster, &logs, is_last_round).await;
+        let image = cluster.image();
+        let is_needless = |log: &mut MovedLog| {
+            whole.contains(&log.id) || image.partition(log.id.0, log.id.1).is_none()
+        };
+        logs.extract_if(.., is_needless).for_each(MovedLog::remove);
+
+        if logs.is_empty() || is_last_round {
+            break;
+        }
+        clock.sleep(RETRY_PAUSE).await;
+    }
 
     for log in logs {
-        if !damaged.contains(&log.id) {
-            log.remove();
-            continue;
-        }
-
         match log.keep().await {
             Ok(stray) => warn!(target: LOG_TARGET, kept_in = %stray.display(),
-                "a moved replica is kept, because one that stays is damaged"),
+                "a moved replica is kept, because those that stay are damaged or do not answer"),
             Err(error) => error!(target: LOG_TARGET, %error,
-                "cannot keep a moved replica, although one that stays is damaged"),
+                "cannot keep a moved replica, although those that stay are damaged or do not answer"),
         }
     }
 }
 
-/// The partitions of `logs` for which a live replica reports damage. Kafka and earlier releases
-/// report none.
-async fn damaged_elsewhere(cluster: &ClusterView, logs: &[MovedLog]) -> BTreeSet<TopicIdPartition> {
+/// The partitions of `logs` with a live replica in the ISR that knows of no damage.
+async fn whole_elsewhere(
+    cluster: &ClusterView,
+    logs: &[MovedLog],
+    is_last_round: bool,
+) -> BTreeSet<TopicIdPartition> {
     let image = cluster.image();
     let mut by_peer: BTreeMap<NodeId, Vec<TopicIdPartition>> = BTreeMap::new();
     for log in logs {
         let Some(registration) = image.partition(log.id.0, log.id.1) else { continue };
-        for &peer in &registration.replicas {
-            if peer != cluster.node && image.active_epoch(peer).is_some() {
-                by_peer.entry(peer).or_default().push(log.id);
-            }
+        for &peer in registration.isr.iter().filter(|peer| image.active_epoch(**peer).is_some()) {
+            by_peer.entry(peer).or_default().push(log.id);
         }
     }
 
-    let mut damaged = BTreeSet::new();
-    for (peer, ids) in by_peer {
-        let Some(address) = cluster.address_of(peer) else { continue };
-        let asking =
-            cluster.call_peer(&address, "moved-logs", PeerCall::Damaged(ids), ANSWER_WAIT_MAX);
-        if let Ok(PeerReply::Damaged(ids)) = asking.await {
-            damaged.extend(ids);
+    let mut whole = BTreeSet::new();
+    for (peer, mut ids) in by_peer {
+        ids.retain(|id| !whole.contains(id));
+        let Some(address) = cluster.address_of(peer).filter(|_| !ids.is_empty()) else { continue };
+
+        let call = PeerCall::Whole(ids.clone());
+        match cluster.call_peer(&address, "moved-logs", call, ANSWER_WAIT_MAX).await {
+            Ok(PeerReply::Whole(ids)) => whole.extend(ids),
+            // Earlier releases refuse the call, and keep no account of damage.
+            Err(CallError::ErrorResponse { .. }) => whole.extend(ids),
+            // Kafka closes the connection. So does a process that ends, but that is fenced by now.
+            Err(CallError::Io(_)) if is_last_round => whole.extend(ids),
+            Ok(_) | Err(_) => {}
         }
     }
-    damaged
+    whole
 }

@@ -3,7 +3,6 @@
 //! A log that cannot be opened, and one that was quarantined, may have the last good copy of a batch.
 //! So both are read where the open replica has nothing to give. Neither is changed.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -16,7 +15,7 @@ use crate::log::patch::Excerpt;
 use crate::log::unopened::UnopenedLog;
 use crate::partition::corruption::ReplicaExcerpt;
 use crate::storage::Storage;
-use crate::storage::open::LogToOpen;
+use crate::storage::replicas::HostedPartition;
 use crate::storage::topic_configs::TopicConfigs;
 use crate::types::{Offset, TopicId, TopicIdPartition};
 
@@ -41,12 +40,14 @@ impl Storage {
         Some(ReplicaExcerpt { excerpt, log_end, is_whole: false })
     }
 
-    /// Those of `ids` whose replicas here may need batches from elsewhere.
-    pub fn damaged_among(&self, mut ids: Vec<TopicIdPartition>) -> Vec<TopicIdPartition> {
-        let unopened: BTreeSet<_> = self.partitions.damaged().iter().map(LogToOpen::id).collect();
-        ids.retain(|id| match self.partitions.get(*id) {
-            Some(partition) => !partition.disk().is_blocked() && partition.has_reported_segment(),
-            None => unopened.contains(id),
+    /// Those of `ids` whose replicas here are served, and know of no damage.
+    pub fn whole_among(&self, mut ids: Vec<TopicIdPartition>) -> Vec<TopicIdPartition> {
+        ids.retain(|id| {
+            self.partitions.hosted(*id).is_some_and(|HostedPartition { partition, directory }| {
+                directory.flusher.offline().is_none()
+                    && !directory.condition().is_blocked()
+                    && !partition.has_reported_segment()
+            })
         });
         ids
     }

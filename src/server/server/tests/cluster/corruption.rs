@@ -16,6 +16,8 @@ const LOW_EPOCH: usize = 15;
 const MAGIC: usize = 16;
 const RECORDS: usize = 70;
 
+const ENVELOPE: i16 = 58;
+
 const SCRUBBED: (&str, &str) = ("log.scrub.interval.ms", "500");
 const PATIENT_LEADER: (&str, &str) = ("replica.lag.time.max.ms", "3600000");
 
@@ -328,7 +330,7 @@ fn a_move_keeps_the_removed_replica_only_if_one_that_stays_has_known_damage() {
 
             test.cluster.begin_move(&test.old, &[1]).await;
             wait_until("the replica has left", || test.segment(2).is_empty()).await;
-            sleep(Duration::from_secs(3)).await;
+            sleep(Duration::from_secs(15)).await;
             let has_files =
                 test.disk(2).paths().iter().any(|path| path.to_string_lossy().contains("old-0"));
             assert_eq!((has_files, test.has_stray(2)), (is_damaged, is_damaged));
@@ -371,5 +373,27 @@ fn a_replica_that_has_lost_its_end_does_not_outvote_those_that_await_a_repair() 
 
             test.expect_whole().await;
         }
+    });
+}
+
+#[test]
+fn a_move_keeps_the_removed_replica_if_none_that_stays_answers() {
+    run(async {
+        let mut test = Written::on(&[1, 2], &[("log.segment.delete.delay.ms", "0")]).await;
+
+        // The first question after the rename of the log is lost, and then the leader dies.
+        let mut net = Some(test.cluster.env.net().clone());
+        test.disk(2).set_hook(move |disk, _| {
+            if let Some(net) = net.take_if(|_| disk.contents(Path::new(OLD)).is_none()) {
+                net.lose_request(ENVELOPE);
+            }
+            Ok(())
+        });
+
+        test.cluster.begin_move(&test.old, &[1]).await;
+        wait_until("the replica has left", || test.segment(2).is_empty()).await;
+        test.cluster.kill(1);
+
+        wait_until("the log is kept", || test.has_stray(2)).await;
     });
 }
