@@ -258,6 +258,19 @@ def test_a_broker_without_its_restored_logs_is_a_replaced_disk(new, folder, spre
     ottla(cluster, "cluster", "health", code=10)
 
 
+def test_an_empty_voter_that_runs_first_does_not_begin_the_cluster_of_a_restored_one(new, folder, spread):
+    cluster = new({}, 3)
+    first, second, empty = (cluster.nodes[node] for node in (1, 2, 3))
+    for node in (first, second):
+        restore_node(node, folder, spread)
+
+    cluster.nodes = {3: empty, 1: first}
+    cluster.start()
+    cluster.nodes[2] = second.start()
+    cluster.wait_until_in_sync("triple")
+    assert consumed(cluster, "triple") == "a\n"
+
+
 def test_a_node_is_restored_after_the_others_have_started_but_not_after_it_has_run(new, folder, spread, tmp_path):
     cluster = new({URL: folder[URL] + "-new"}, 3)
     third = cluster.nodes.pop(3)

@@ -34,6 +34,7 @@ pub mod fetch;
 mod full_disk;
 pub mod messages;
 mod restart;
+mod restored;
 #[cfg(test)]
 mod tests;
 pub mod voter_changes;
@@ -56,6 +57,8 @@ pub struct Raft {
     /// Set from a start with an empty log until this replica has all committed records.
     catch_up: Option<CatchUp>,
     restart: Option<restart::RestartWait>,
+    /// Whether the bootstrap snapshot has the metadata of a restored cluster.
+    is_restored: bool,
     /// The latest epoch that this replica has led while two processes had the id of that voter.
     doubled_in: BTreeMap<NodeId, LeaderEpoch>,
     disk: DiskState,
@@ -197,6 +200,7 @@ impl Raft {
             committed_before: committed,
             catch_up: None,
             restart: None,
+            is_restored: false,
             doubled_in: BTreeMap::new(),
             disk: DiskState::default(),
             last_fetch_id: 0,

@@ -11,6 +11,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::client::ClientOptions;
 use crate::client::pool::ConnectionPool;
+use crate::directory::error::RESTORE_ID_FILE;
 use crate::directory::flusher::{FlushFlags, Flusher};
 use crate::directory::reserve::ReserveUse;
 use crate::env::Env;
@@ -107,6 +108,9 @@ impl Quorum {
         let seed = env.random_u64();
         let mut raft = Raft::new(options.me, options.raft, control, log_end, recovery_point, seed);
         raft.on_committed_before(options.committed_end);
+        if snapshot.is_some() && log_end.end == Offset(0) && is_restored(disk, &options)? {
+            raft.on_restored(&mut state);
+        }
         let (outdated, snapshots) = snapshots.into_iter().partition(|id| id.end < log.start());
         let replica = Replica::new(raft, log, snapshots);
         let shared = Shared { is_refetched, ..Shared::new(env, flusher, options, replica) };
@@ -200,6 +204,11 @@ impl Quorum {
         }
         Ok(())
     }
+}
+
+fn is_restored(disk: &impl Disk, options: &Options) -> Result<bool, QuorumError> {
+    let mark = options.metadata_dir.join(RESTORE_ID_FILE);
+    disk.exists(&mark).map_err(io_error("look for", &mark))
 }
 
 /// Of the connections to the other voters.

@@ -137,7 +137,7 @@ impl Raft {
     }
 
     pub(super) fn is_up_to_date(&self, vote: &VoteRequest) -> bool {
-        (vote.last_epoch, vote.log_end) >= (self.log.last_epoch, self.log.end)
+        (vote.last_epoch, vote.log_end) >= (self.last_epoch_in_votes(), self.log.end)
     }
 
     /// Starts a pre-vote, to find out whether an election would be won.
@@ -246,7 +246,7 @@ impl Raft {
             candidate: self.me,
             epoch: self.epoch,
             log_end: self.log.end,
-            last_epoch: self.log.last_epoch,
+            last_epoch: self.last_epoch_in_votes(),
             pre_vote,
         };
         for voter in self.others() {

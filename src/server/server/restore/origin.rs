@@ -10,7 +10,7 @@ use ottla_base::warn;
 
 use crate::config::broker::BrokerConfig;
 use crate::controller::brokers::EPOCH_WITHOUT_RESTORE;
-use crate::directory::error::DirectoryError;
+use crate::directory::error::{DirectoryError, RESTORE_ID_FILE};
 use crate::directory::startup;
 use crate::env::disk::Disk;
 use crate::log::atomic_write::{self, write_atomically};
@@ -19,7 +19,6 @@ use crate::metadata::image::MetadataImage;
 use crate::protocol::messages::broker_registration_request::BrokerRegistrationRequest;
 use crate::types::NodeId;
 
-const ID_FILE: &str = "restore.id";
 /// Has the number of data directories over which the restore has spread the logs.
 const COUNT_FILE: &str = "restore.directories";
 
@@ -31,7 +30,7 @@ pub(super) async fn mark_directory(
 ) -> Result<(), WriteError> {
     let count = config.data_dirs().len().to_string();
     write_atomically(disk, &path.join(COUNT_FILE), count.as_bytes()).await?;
-    write_atomically(disk, &path.join(ID_FILE), restore_id.as_bytes()).await
+    write_atomically(disk, &path.join(RESTORE_ID_FILE), restore_id.as_bytes()).await
 }
 
 /// Refuses directories that were restored for another cluster, before any log is opened. If the
@@ -49,7 +48,7 @@ pub(in crate::server) async fn check(
     });
 
     for path in startup::paths(config) {
-        let Some(found) = read(disk, &path.join(ID_FILE)).await else { continue };
+        let Some(found) = read(disk, &path.join(RESTORE_ID_FILE)).await else { continue };
         match image.restore_id() {
             Some(expected) if found != expected => {
                 return Err(DirectoryError::OtherRestore { path });
@@ -79,7 +78,7 @@ async fn has_all_restored_directories(disk: &impl Disk, config: &BrokerConfig) -
     let mut restored = 0;
 
     for path in directories.iter().map(Path::new) {
-        if read(disk, &path.join(ID_FILE)).await.is_some() {
+        if read(disk, &path.join(RESTORE_ID_FILE)).await.is_some() {
             restored += 1;
         }
         if let Some(count) = read(disk, &path.join(COUNT_FILE)).await {

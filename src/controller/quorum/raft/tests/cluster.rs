@@ -37,6 +37,7 @@ struct Disk {
     entries: Vec<Entry>,
     durable_end: usize,
     snapshots: Vec<SnapshotId>,
+    is_restored: bool,
 }
 
 struct Node {
@@ -161,9 +162,12 @@ impl Cluster {
         let log = LogEnd { end, durable_end: end, last_epoch };
         let committed = node.disk.snapshots.last().map_or(Offset(0), |latest| latest.end);
         let control = node.disk.control();
-        node.raft = Some(Raft::new(key_of(id), OPTIONS, control, log, committed, seed));
+        let raft = node.raft.insert(Raft::new(key_of(id), OPTIONS, control, log, committed, seed));
         node.process += 1;
-        let state = node.disk.state.clone();
+        let mut state = node.disk.state.clone();
+        if node.disk.is_restored {
+            raft.on_restored(&mut state);
+        }
         self.event(id, |raft, effects| raft.on_start(state, now, effects));
     }
 
@@ -564,5 +568,27 @@ fn whatever_fails_there_is_one_leader_and_what_is_committed_stays() {
         (0..STEPS).for_each(|_| cluster.step());
         cluster.recover();
         assert!(!cluster.committed.is_empty());
+    }
+}
+
+#[test]
+fn a_restored_voter_writes_the_first_record_if_all_start_together() {
+    for seed in 0..60 {
+        let mut cluster = Cluster::new(seed);
+        let empty = seed as usize % 3;
+        for id in 0..NODES {
+            cluster.stop(id, false);
+            cluster.nodes[id].disk.state.is_catching_up = true;
+            cluster.nodes[id].disk.is_restored = id != empty;
+            cluster.start(id);
+        }
+
+        // Every other start also has faults.
+        if seed % 2 == 1 {
+            (0..STEPS).for_each(|_| cluster.step());
+        }
+        cluster.recover();
+
+        assert_ne!(cluster.leaders[&cluster.committed[0].epoch], empty, "seed {seed}");
     }
 }
