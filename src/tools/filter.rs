@@ -5,9 +5,11 @@ use std::sync::LazyLock;
 
 use ottla_admin::words::plural;
 use ottla_client::client::consumer::ConsumedRecord;
+use ottla_protocol::records::record::Record;
 use ottla_schema::schema::frame::{Frame, Part};
 use ottla_schema::search::{Candidate, Query, Skip, TooCostly, Verdict};
 
+use super::decoding::Shown;
 use super::output;
 use super::position::now_ms;
 
@@ -35,8 +37,6 @@ pub struct Filter {
     read: usize,
     has_matched: bool,
     not_json: usize,
-    /// Those of them that name a schema, and so may have the fields that the filter asks for.
-    pub undecoded: usize,
     /// Skipped for any other reason.
     without_result: usize,
     has_warned_of_types: bool,
@@ -58,7 +58,6 @@ impl Filter {
             has_matched: false,
             read: 0,
             not_json: 0,
-            undecoded: 0,
             without_result: 0,
             has_warned_of_types: false,
         }
@@ -101,6 +100,18 @@ impl Filter {
         self.query.reads_content(is_wanted)
     }
 
+    /// Whether it looks at a key or a value that has a schema and was not decoded. Its result says
+    /// nothing then: `!has(value.n)` is true for each such record.
+    pub fn reads_undecoded(&self, shown: &Shown) -> bool {
+        let wanted = self.query.wanted();
+        let Shown { consumed, decoded } = shown;
+
+        let misses_key = wanted.key.is_some() && decoded.key.is_none();
+        let misses_value = wanted.value.is_some() && decoded.value.is_none();
+        (misses_key && needs_decoding(&consumed.record, Part::Key))
+            || (misses_value && needs_decoding(&consumed.record, Part::Value))
+    }
+
     /// Says how many records were skipped, if the warnings so far have not named them all.
     pub fn finish(self) {
         if self.is_bare_text && self.read > 0 && !self.has_matched {
@@ -120,10 +131,7 @@ impl Filter {
 
     /// Warns of the first one at once: a misspelt field matches nothing.
     fn on_skipped(&mut self, consumed: &ConsumedRecord, skip: &Skip) {
-        let is_undecoded = skip.is_not_json()
-            && Frame::find(&consumed.record, Part::Value)
-                .is_some_and(|frame| frame.may_have_schema());
-        self.undecoded += usize::from(is_undecoded);
+        let is_undecoded = skip.is_not_json() && needs_decoding(&consumed.record, Part::Value);
 
         let count = if skip.is_not_json() { &mut self.not_json } else { &mut self.without_result };
         *count += 1;
@@ -137,4 +145,14 @@ impl Filter {
             ));
         }
     }
+}
+
+fn needs_decoding(record: &Record, part: Part) -> bool {
+    // If a header names a JSON schema, the bytes are plain JSON.
+    let is_json_object = |bytes: &[u8]| {
+        serde_json::from_slice::<serde_json::Value>(bytes).is_ok_and(|json| json.is_object())
+    };
+
+    Frame::find(record, part).is_some_and(|frame| frame.may_have_schema())
+        && !part.of(record).is_some_and(|bytes| is_json_object(bytes))
 }

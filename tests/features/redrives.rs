@@ -189,10 +189,26 @@ fn a_filter_sees_the_fields_of_a_letter_with_a_schema_which_goes_back_unchanged(
         machine.pipe(job, &format!("{} --schema", letter("jobs", offset))).succeeds();
     }
 
-    machine.try_run(&format!("{REDRIVE} --where value.shop==7")).fails(3, "it needs --decode");
+    for filter in ["value.shop==7", "!(has(value.shop)&&value.shop==6)", "!has(value.shop)"] {
+        machine.try_run(&format!("{REDRIVE} --where {filter}")).fails(3, "it needs --decode");
+    }
+    machine.run(&format!("{REDRIVE} --where offset>5"));
     machine.run(&format!("{REDRIVE} --where value.shop==7 --decode"));
     assert_eq!(machine.run("consume jobs -e -o 2 --decode"), "{\"shop\":7}\n");
     assert_eq!(machine.run("consume jobs -e -o 2"), machine.run("consume jobs -n 1 -o 1"));
+}
+
+#[test]
+fn a_filter_that_reads_a_key_with_a_schema_needs_it_decoded() {
+    let machine = Machine::with_open_node("");
+    set_up_queue(&machine, "");
+    let line = json!({"key": "\0\0\0\0\u{1}\u{2}a", "value": r#"{"shop":7}"#});
+    let plain = "-H__dlq.errors.transactional=false --input json";
+    machine.pipe(&line.to_string(), &format!("{} {plain}", letter("jobs", 0))).succeeds();
+
+    machine.try_run(&format!(r#"{REDRIVE} --where key!="a""#)).fails(3, "it needs --decode");
+    machine.run(&format!("{REDRIVE} --where value.shop==7"));
+    assert_eq!(machine.run("consume jobs -e"), "{\"shop\":7}\n");
 }
 
 #[test]

@@ -241,10 +241,13 @@ impl Redrive<'_> {
 
     async fn evaluate(&mut self, letter: &DeadLetter) -> Result<Verdict, Failure> {
         let Some(filter) = &mut self.filter else { return Ok(Verdict::Match) };
-        let undecoded = filter.undecoded;
 
         let mut matching =
             Shown::all(vec![letter.consumed.clone()], self.decoding.as_mut()).await?;
+        if matching.iter().any(|shown| filter.reads_undecoded(shown)) {
+            return Ok(Verdict::Unseen(Cause::Undecoded));
+        }
+
         filter
             .apply(&mut matching, Shown::visible)
             .map_err(|error| Failure::Other(format!("{}: {error}", self.what)))?;
@@ -254,8 +257,6 @@ impl Redrive<'_> {
             Verdict::Match
         } else if !letter.has_copy && filter.reads_content(is_of_producer) {
             Verdict::Unseen(Cause::OnlyHeaders)
-        } else if filter.undecoded > undecoded {
-            Verdict::Unseen(Cause::Undecoded)
         } else {
             Verdict::NoMatch
         })
