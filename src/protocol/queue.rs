@@ -21,7 +21,7 @@ pub struct InFlight {
     pub awaiting_letter: u64,
 }
 
-/// The headers of a dead letter. All but the last four are those of KIP-1191.
+/// The headers of a dead letter. All but the last five are those of KIP-1191.
 #[doc(hidden)]
 pub mod header {
     use crate::records::record::{Header, Record};
@@ -34,6 +34,8 @@ pub mod header {
     pub const GROUP: &str = "__dlq.errors.group";
     pub const DELIVERY_COUNT: &str = "__dlq.errors.delivery.count";
     pub const MESSAGE: &str = "__dlq.errors.message";
+    /// The dead-letter topic that the letter was written to. Only its journal knows the letter.
+    pub const LETTER_TOPIC: &str = "__dlq.errors.letter.topic";
     /// Of a letter without a copy. A later topic of the same name has other records at its offsets.
     pub const TOPIC_ID: &str = "__dlq.errors.topic.id";
     /// Of a letter with a copy: `true` or `false`. A transaction may have been aborted.

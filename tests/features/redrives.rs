@@ -159,6 +159,25 @@ fn restored_letters_that_were_sent_are_not_sent_again_although_their_offsets_hav
 }
 
 #[test]
+fn letters_that_were_restored_under_another_name_go_back_only_with_a_flag() {
+    let machine = machine_with_backup();
+    machine.run("topic trim dlq.jobs --before 3 --yes");
+    let named = format!("{} -H__dlq.errors.letter.topic=dlq.jobs", letter("jobs", 0));
+    machine.pipe("a", &named).succeeds();
+    machine.run(REDRIVE);
+
+    eventually("a point has the letter", || machine.try_run("backup now").code == Some(0));
+    machine.run(&format!("restore --from {} --topic dlq.jobs --as dlq.old", machine.store()));
+    machine.run("config set --group workers errors.deadletterqueue.topic.name=dlq.old");
+    machine.try_run(REDRIVE).fails(4, "--assume-unsent");
+    assert_eq!(machine.run("consume jobs -e -o 3"), "a\n");
+
+    machine.run(&format!("{REDRIVE} --assume-unsent"));
+    assert!(machine.run(REDRIVE).contains("no dead letters"));
+    assert_eq!(machine.run("consume jobs -e -o 3"), "a\na\n");
+}
+
+#[test]
 fn the_journal_of_an_earlier_release_counts_before_and_after_a_restore_of_the_letters() {
     let machine = machine_with_backup();
     let prefix = write_claim(&machine, 3);

@@ -122,6 +122,7 @@ impl<'a> LetterWriter<'a> {
         let origin = Origin {
             key: self.task.share.key.clone(),
             topic: self.task.topic.clone(),
+            letter_topic: to.to_owned(),
             now_ms: self.task.queues.env().clock().wall_ms(),
             is_for_compacted_topic: config.cleanup_policy.compact,
         };

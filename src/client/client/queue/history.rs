@@ -24,7 +24,8 @@ pub(super) struct OriginRun {
 pub(super) enum Earlier {
     Unsent,
     Sent,
-    /// Its run was interrupted, or its claim may be one that does not name its records.
+    /// Its run was interrupted, its claim may be one that does not name its records, or it comes
+    /// from a topic with another journal.
     Unknown,
 }
 
@@ -71,7 +72,10 @@ impl OriginRun {
 impl History {
     pub fn of(&self, letter: &DeadLetter) -> Earlier {
         let place = (letter.origin.topic.clone(), letter.origin.partition);
-        self.find(&place, letter.consumed.timestamp_ms, letter.origin.offset)
+        match self.find(&place, letter.consumed.timestamp_ms, letter.origin.offset) {
+            Earlier::Unsent if letter.is_moved => Earlier::Unknown,
+            found => found,
+        }
     }
 
     /// `time_ms` is that of the entry.

@@ -21,6 +21,8 @@ pub struct DeadLetter {
     pub origin: Origin,
     /// Whether it has the key, the value and the headers of the record.
     pub has_copy: bool,
+    /// Whether it was written to another dead-letter topic, whose journal may have it.
+    pub(super) is_moved: bool,
     lookup: Lookup,
 }
 
@@ -44,7 +46,7 @@ pub enum Obstacle {
     #[error("the record was deleted, so it is unknown whether it was committed")]
     MaybeAborted,
     #[error(
-        "the topic of its letter was restored, and the journal does not tell whether it was sent before that"
+        "its letter was restored or copied, and the journal does not tell whether it was sent before that"
     )]
     MaybeSent,
 }
@@ -114,7 +116,8 @@ impl DeadLetter {
         let is_plain = text(header::TRANSACTIONAL).as_deref() == Some("false");
         let lookup =
             if has_copy && is_plain { Lookup::Known(Outcome::Committed) } else { Lookup::Pending };
-        Some(DeadLetter { consumed, origin, has_copy, lookup })
+        let is_moved = text(header::LETTER_TOPIC).is_some_and(|first| first != *consumed.topic);
+        Some(DeadLetter { consumed, origin, has_copy, is_moved, lookup })
     }
 
     /// `found` is at its offset, but the topic may have been created again.

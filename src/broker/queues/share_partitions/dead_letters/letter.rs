@@ -10,8 +10,8 @@ use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 use crate::protocol::records::compression::Codec;
 use crate::protocol::records::record::{Header, Record};
 
-/// The most that a letter takes beside its copy and the names of its topic and its group.
-const CONTEXT_BYTES: usize = 450;
+/// The most that a letter takes beside its copy and the names of its topics and its group.
+const CONTEXT_BYTES: usize = 480;
 
 /// For one offset.
 #[derive(Clone)]
@@ -44,6 +44,7 @@ pub(super) enum Omission {
 pub(super) struct Origin {
     pub key: ShareKey,
     pub topic: String,
+    pub letter_topic: String,
     pub now_ms: i64,
     pub is_for_compacted_topic: bool,
 }
@@ -73,7 +74,8 @@ impl Letter {
 impl Origin {
     /// How many of the letters fit into a batch. At least one.
     pub fn fitting(&self, letters: &[Letter], bytes_max: usize) -> usize {
-        let context_bytes = CONTEXT_BYTES + 2 * (self.topic.len() + self.key.group.len());
+        let name_bytes = 2 * (self.topic.len() + self.key.group.len()) + self.letter_topic.len();
+        let context_bytes = CONTEXT_BYTES + name_bytes;
         let mut bytes = HEADER_BYTES;
         let fitting = letters.iter().take_while(|letter| {
             bytes += context_bytes + letter.copy_bytes();
@@ -114,6 +116,7 @@ impl Origin {
         add(header::GROUP, group.to_string());
         add(header::DELIVERY_COUNT, letter.due.delivery_count.to_string());
         add(header::MESSAGE, message.to_owned());
+        add(header::LETTER_TOPIC, self.letter_topic.clone());
         match &letter.copy {
             Ok(copy) => add(header::TRANSACTIONAL, copy.is_transactional.to_string()),
             Err(_) => add(header::TOPIC_ID, self.key.topic.to_string()),
@@ -146,8 +149,13 @@ mod tests {
     #[test]
     fn the_letter_of_a_letter_is_no_larger() {
         let key = ShareKey { group: "g".into(), topic: TopicId::ZERO, partition: 0 };
-        let origin =
-            Origin { key, topic: "dlq.t".to_owned(), now_ms: 0, is_for_compacted_topic: false };
+        let origin = Origin {
+            key,
+            topic: "dlq.t".to_owned(),
+            letter_topic: "dlq.u".to_owned(),
+            now_ms: 0,
+            is_for_compacted_topic: false,
+        };
         let letter_of = |record: Record| {
             let due = DueLetters { offsets: 7..8, delivery_count: 1, cause: Cause::Rejected };
             let copy = Ok(RecordCopy { record, is_transactional: false });
@@ -157,7 +165,7 @@ mod tests {
 
         let headers = vec![Header { key: "trace".into(), value: None }].into();
         let first = letter_of(Record { headers, ..Record::default() });
-        assert_eq!(first.headers.iter().len(), 8);
+        assert_eq!(first.headers.iter().len(), 9);
         assert_eq!(letter_of(first.clone()), first);
     }
 }
