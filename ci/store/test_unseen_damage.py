@@ -121,6 +121,9 @@ def test_verify_finds_what_the_manifests_and_points_do_not_show(new, folder, tmp
         return problem
 
     assert f"{manifest}: the object is missing" in problem_after(lambda: shutil.rmtree(manifest.parent.parent))
+    for lose in (lambda: shutil.rmtree(manifest.parent), lambda: [path.unlink() for path in manifest.parent.iterdir()]):
+        problem_after(lose)
+        assert "all objects of this partition are missing" in ottla(None, "backup", "repair", *source(folder), code=7).stderr
     assert "cluster: the object is corrupt" in problem_after(lambda: corrupt(root / "cluster"))
     assert "cluster: the object is missing" in problem_after((root / "cluster").unlink)
     assert "has gone back" in problem_after(lambda: manifest.write_bytes(older))

@@ -99,6 +99,7 @@ impl Repair {
         if has_nothing_left {
             lines.extend(loss_beyond_repair(points).await?);
         }
+        lines.extend(lost_partitions(points).await?);
         drop(bar);
 
         output.rows(&["object", "start", "end", "written"], &rows)?;
@@ -174,6 +175,15 @@ async fn loss_beyond_repair(points: &Points) -> Result<Option<String>, Failure> 
     Ok(lacking.pop_first().map(|(number, error)| {
         format!("point {number} still needs {error}; put the objects back, or restore with --skip-damaged")
     }))
+}
+
+/// One line for each partition of which the store has nothing left.
+async fn lost_partitions(points: &Points) -> Result<Vec<String>, Failure> {
+    let lost = points.bucket.lost_partitions().await.map_err(store_failure)?;
+    let advice = "put them back, or give up its records: restart its leader, and trim a tiered one";
+    let line =
+        |id| format!("{}: all objects of this partition are missing; {advice}", manifest_key(id));
+    Ok(lost.into_iter().map(line).collect())
 }
 
 /// Looks at the oldest point that stays, and at the last complete one.

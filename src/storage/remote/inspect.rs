@@ -22,6 +22,16 @@ use crate::env::store::{PutCondition, StoreError};
 use crate::types::cold::ColdCollect;
 use crate::types::{Offset, TopicId, TopicIdPartition};
 
+/// What the store has of a partition. An empty folder counts like none.
+#[derive(PartialEq, Eq)]
+enum Folder {
+    HasObjects,
+    /// It is empty, and no broker expects a manifest there: it is the rest of a deleted topic.
+    Unused,
+    /// It is empty, although a broker has noted its manifest.
+    Lost,
+}
+
 /// By their uploads.
 pub type DamagedSegments = BTreeMap<ObjectId, RemoteError>;
 
@@ -102,6 +112,35 @@ impl Bucket {
     async fn has_objects_in(&self, id: TopicIdPartition) -> Result<bool, RemoteError> {
         let names = self.list_all(&folder_of(id)).await?;
         Ok(names.iter().any(|name| name == MANIFEST || ObjectId::parse(name).is_some()))
+    }
+
+    /// `marked_revision` is the latest that a broker has noted of the manifest, or 0.
+    async fn inspect_folder(
+        &self,
+        id: TopicIdPartition,
+        marked_revision: u64,
+    ) -> Result<Folder, RemoteError> {
+        if self.has_objects_in(id).await? {
+            return Ok(Folder::HasObjects);
+        }
+
+        let is_unused = marked_revision == 0 || self.is_deleted(id.0).await?;
+        Ok(if is_unused { Folder::Unused } else { Folder::Lost })
+    }
+
+    async fn is_deleted(&self, topic: TopicId) -> Result<bool, RemoteError> {
+        self.exists(&format!("{TOPICS}/{topic}/{TOMBSTONE}")).await
+    }
+
+    /// The partitions that have lost all their objects, so that no manifest can be rebuilt.
+    #[doc(hidden)]
+    pub async fn lost_partitions(&self) -> Result<Vec<TopicIdPartition>, RemoteError> {
+        let expected = Vec::from_iter(self.expected_revisions().await?);
+        let folders =
+            try_each(&expected, |(id, revision)| self.inspect_folder(*id, *revision)).await?;
+
+        let lost = expected.iter().zip(folders).filter(|(_, folder)| *folder == Folder::Lost);
+        Ok(lost.map(|((id, _), _)| *id).collect())
     }
 
     pub async fn list_objects(
@@ -344,16 +383,14 @@ impl Bucket {
         on_read: &(dyn Fn(u64) + Sync),
     ) -> Result<TierReport, RemoteError> {
         let mut report = TierReport::default();
-        if self.exists(&format!("{TOPICS}/{}/{TOMBSTONE}", id.0)).await? {
+        if self.is_deleted(id.0).await? {
             return Ok(report);
         }
         let manifest = match self.inspect::<Manifest>(&manifest_key(id)).await?.value {
             Ok(manifest) => manifest,
-            // No broker expects a manifest there, so the folder is the rest of a deleted topic.
             Err(error)
                 if error.is(&StoreError::NotFound)
-                    && marked_revision == 0
-                    && !self.has_objects_in(id).await? =>
+                    && self.inspect_folder(id, marked_revision).await? == Folder::Unused =>
             {
                 return Ok(report);
             }

@@ -71,7 +71,7 @@ impl Bucket {
         let listed = self.list_objects(id).await?;
         let Inspected { value, version } = self.inspect::<Manifest>(&manifest_key(id)).await?;
         if version.is_none() && listed.is_empty() {
-            // An empty folder is as good as none, and has nothing to rebuild a manifest from.
+            // Nothing is there to rebuild a manifest from. `lost_partitions` tells if that is a loss.
             return Ok(None);
         }
 
