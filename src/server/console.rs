@@ -259,13 +259,10 @@ impl Console {
             }
             ("POST", "options/preview") => reply.json(options::preview(cluster, body(request)?)),
             ("POST", "records") => reply.json(records::produce(cluster, body(request)?)),
-            ("POST", "search") => reply.json(search::serve(
-                cluster,
-                &self.searches,
-                query.read()?,
-                query.read()?,
-                body(request)?,
-            )),
+            ("POST", "search") => {
+                let serve = |of, size, at| search::serve(cluster, &self.searches, of, size, at);
+                reply.json(serve(query.read()?, query.read()?, body(request)?))
+            }
             ("GET", "export") => {
                 Box::pin(export::serve(cluster, &self.exports, query.read()?, query.read()?))
             }

@@ -11,7 +11,7 @@ use ottla::log::checkpoint::LEADER_EPOCH_FILE;
 use ottla::log::epochs::LeaderEpochs;
 use ottla::log::partition_metadata::{self, PARTITION_METADATA_FILE};
 use ottla::quorum::state::{FILE_NAME as QUORUM_STATE, QuorumState};
-use ottla::types::{LeaderEpoch, Offset};
+use ottla::types::LeaderEpoch;
 use serde_json::Value;
 
 use super::image::View;
@@ -139,6 +139,7 @@ mod tests {
 
     use bytes::Bytes;
     use ottla::env::disk::Open;
+    use ottla::types::Offset;
 
     use super::super::tests::{LOG, broke};
     use super::*;

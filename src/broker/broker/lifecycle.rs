@@ -106,13 +106,10 @@ impl Broker {
             let meters = Arc::<Meters>::default();
             let fetchers = ReplicaFetchers::new(cluster.clone(), storage.clone(), meters.clone());
             let on_demand = OnDemandTopics::new(cluster.clone());
-            let coordinators = Coordinators::new(
-                cluster.clone(),
-                storage.clone(),
-                on_demand.clone(),
-                disks.cluster_id(),
-            );
-            let tiering = Tiering::new(&cluster, &storage, disks.cluster_id());
+            let id = disks.cluster_id();
+            let coordinators =
+                Coordinators::new(cluster.clone(), storage.clone(), on_demand.clone(), id);
+            let tiering = Tiering::new(&cluster, &storage, id);
             Broker {
                 batch_repair: BatchRepair::new(
                     cluster.clone(),
@@ -123,7 +120,7 @@ impl Broker {
                 queues: Queues::new(&cluster, &storage, &coordinators, &tiering),
                 tiering,
                 console: super::console::ConsoleState::new(&cluster.settings().config),
-                cluster_id: disks.cluster_id().to_owned(),
+                cluster_id: id.to_owned(),
                 coordinators,
                 repair: Arc::new(ReplicaRepair {
                     cluster: cluster.clone(),
