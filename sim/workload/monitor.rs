@@ -138,7 +138,7 @@ impl<E: Env> Monitor<'_, E> {
 
     /// While the partition refuses writes, it keeps asking for the health.
     async fn check_health(&mut self, partition: u32) {
-        let begun = self.env.clock().now();
+        let mut first_refusal = None;
         while self.is_healthy().await {
             let written = self.write(partition).await;
             let refusal = match written {
@@ -152,7 +152,9 @@ impl<E: Env> Monitor<'_, E> {
                 }
             };
 
-            if self.env.clock().now().since(begun) > REFUSAL_TIME_MAX {
+            // The first write may have had to create the topic, which refused nothing meanwhile.
+            let now = self.env.clock().now();
+            if now.since(*first_refusal.get_or_insert(now)) > REFUSAL_TIME_MAX {
                 let evidence = format!(
                     "the cluster is healthy, and {}-{partition} has refused writes for {REFUSAL_TIME_MAX:?}: {refusal}",
                     self.name
