@@ -30,8 +30,7 @@ pub fn run(arguments: &Arguments) -> i32 {
     if overdone > 0 {
         println!("{overdone} runs with so many faults that nothing was acknowledged or read");
     }
-    let is_vacuous =
-        !never_reached.is_empty() || overdone * VACUOUS_SHARE_MAX > batch.reports.len();
+    let is_vacuous = !never_reached.is_empty() || is_overdone(overdone, batch.reports.len());
     let exit_code = exit_code(&batch.reports, is_vacuous);
     if let Some(path) = &arguments.json
         && let Err(error) = Summary::of(&batch, arguments, exit_code).write(path)
@@ -49,6 +48,14 @@ pub fn run(arguments: &Arguments) -> i32 {
 
 /// One run in so many may be left by its faults with nothing to check.
 const VACUOUS_SHARE_MAX: usize = 50;
+
+/// The allowance rounds up: rounded down, a small batch would have none, and its verdict would
+/// hang on the seeds that it drew. A batch that checked nothing at all always fails.
+fn is_overdone(vacuous: usize, runs: usize) -> bool {
+    let checked_nothing = vacuous > 0 && vacuous == runs;
+
+    checked_nothing || vacuous > runs.div_ceil(VACUOUS_SHARE_MAX)
+}
 
 fn vacuous_runs(reports: &[Report]) -> usize {
     let failures = reports.iter().filter_map(|report| report.failure.as_ref());
@@ -70,6 +77,17 @@ mod tests {
     fn failed(kind: Kind) -> Report {
         let failure = Failure { kind, invariant: None, evidence: String::new(), events: vec![] };
         Report { failure: Some(failure), ..Report::default() }
+    }
+
+    #[test]
+    fn a_small_batch_may_have_one_vacuous_run() {
+        assert!(!is_overdone(1, 20));
+        assert!(is_overdone(2, 20));
+
+        assert!(!is_overdone(2, 100));
+        assert!(is_overdone(3, 100));
+
+        assert!(is_overdone(1, 1));
     }
 
     #[test]
