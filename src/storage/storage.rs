@@ -51,6 +51,7 @@ pub mod throttle;
 pub mod topic_configs;
 mod truncate;
 mod truncated_records;
+pub mod vouching;
 
 /// Why this broker does not serve a partition of an existing topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -102,6 +103,8 @@ pub struct Storage {
     deletions: Deletions,
     /// Held by the directory whose logs are being cleaned.
     cleaner_turn: tokio::sync::Mutex<()>,
+    /// Held by the replica that is scrubbed for a move.
+    scrub_turn: Arc<tokio::sync::Mutex<()>>,
     /// One for each directory that is being cleaned.
     cleanings: Mutex<Vec<Arc<clean::History>>>,
     is_metadata_stalled: AtomicBool,
@@ -142,6 +145,7 @@ impl Storage {
             isr_changes: Arc::default(),
             deletions: Deletions::default(),
             cleaner_turn: tokio::sync::Mutex::default(),
+            scrub_turn: Arc::default(),
             is_metadata_stalled: AtomicBool::new(false),
             has_outdated: AtomicBool::new(false),
             copy_throttle: ReplicationThrottle::default(),

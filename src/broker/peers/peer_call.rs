@@ -23,6 +23,7 @@ use crate::remote::deletion::Thinning;
 use crate::remote::point::{PartitionPoint, PointId};
 use crate::schema::content::{Resolved, SchemaKey};
 use crate::schema::rest;
+use crate::storage::vouching::Integrity;
 use crate::types::{Offset, TopicIdPartition};
 
 /// No request of Kafka begins so. The digit is the version of `PeerCall` and `PeerReply`.
@@ -44,8 +45,10 @@ pub(crate) enum PeerCall {
     Schemas(SchemaCall),
     /// For a replica whose own batches at these offsets are corrupt.
     Batches(TopicIdPartition, Range<Offset>),
-    /// For a broker that is about to delete its replicas of these partitions: which have no known damage?
-    Whole(Vec<TopicIdPartition>),
+    /// For a broker that is about to delete its replicas of these partitions.
+    Integrity(Vec<TopicIdPartition>),
+    /// For the same broker, if no replica of these partitions is known to be whole.
+    Scrub(Vec<TopicIdPartition>),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -110,7 +113,7 @@ pub enum PeerReply {
     Rest(rest::Reply),
     Schema(Resolution),
     Batches(ReplicaExcerpt),
-    Whole(Vec<TopicIdPartition>),
+    Integrity(Vec<Integrity>),
 }
 
 impl ClusterView {

@@ -1,8 +1,7 @@
 //! Removes the logs of replicas that a reassignment has taken off this broker.
 //!
-//! A move may rely on a live replica whose damage nobody has seen. Unless one that stays says that it
-//! knows of none, the removed log may have the last good copy. It is then kept as a stray log, and
-//! repairs read it there.
+//! Until a replica that stays vouches for its own log (`storage/vouching`), the removed log may have
+//! the last good copy. If none does, it is kept as a stray log, and repairs read it there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,6 +16,7 @@ use crate::peers::cluster::ClusterView;
 use crate::peers::peer_call::{PeerCall, PeerReply};
 use crate::storage::Storage;
 use crate::storage::delete::MovedLog;
+use crate::storage::vouching::Integrity;
 use crate::types::{NodeId, TopicIdPartition};
 
 const LOG_TARGET: &str = "ottla::broker::corrupt_batches";
@@ -25,6 +25,14 @@ const ANSWER_WAIT_MAX: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// So long a removed log waits for a replica that is repaired, paused or restarted.
 const PATIENCE: Duration = Duration::from_secs(10);
+
+/// The answers of the live replicas in the ISRs, in one round of questions.
+#[derive(Default)]
+struct Answers {
+    whole: BTreeSet<TopicIdPartition>,
+    /// For a partition without a whole replica, the broker whose replica only lacks a scrub.
+    unscrubbed: BTreeMap<TopicIdPartition, NodeId>,
+}
 
 /// Removes or keeps the logs in the background.
 pub(crate) fn release(cluster: &Arc<ClusterView>, storage: &Arc<Storage>, logs: Vec<MovedLog>) {
@@ -37,17 +45,25 @@ async fn remove_or_keep(cluster: Arc<ClusterView>, storage: Arc<Storage>, mut lo
     drop(storage.lock_replicas().await);
 
     let clock = cluster.env.clock();
-    let deadline = clock.now().after(PATIENCE);
+    let mut deadline = clock.now().after(PATIENCE);
     loop {
         let is_last_round = clock.now() >= deadline;
-        let whole = whole_elsewhere(&cluster, &logs, is_last_round).await;
+        let answers = ask_replicas(&cluster, &logs, is_last_round).await;
         let image = cluster.image();
         let is_needless = |log: &mut MovedLog| {
-            whole.contains(&log.id) || image.partition(log.id.0, log.id.1).is_none()
+            answers.whole.contains(&log.id) || image.partition(log.id.0, log.id.1).is_none()
         };
         logs.extract_if(.., is_needless).for_each(MovedLog::remove);
 
-        if logs.is_empty() || is_last_round {
+        if !answers.unscrubbed.is_empty() {
+            // A scrub takes as long as its log is large, so the patience begins at its end.
+            request_scrubs(&cluster, answers.unscrubbed).await;
+            deadline = clock.now().after(PATIENCE);
+        } else if is_last_round {
+            break;
+        }
+
+        if logs.is_empty() || storage.is_stopping() {
             break;
         }
         clock.sleep(RETRY_PAUSE).await;
@@ -63,12 +79,7 @@ async fn remove_or_keep(cluster: Arc<ClusterView>, storage: Arc<Storage>, mut lo
     }
 }
 
-/// The partitions of `logs` with a live replica in the ISR that knows of no damage.
-async fn whole_elsewhere(
-    cluster: &ClusterView,
-    logs: &[MovedLog],
-    is_last_round: bool,
-) -> BTreeSet<TopicIdPartition> {
+async fn ask_replicas(cluster: &ClusterView, logs: &[MovedLog], is_last_round: bool) -> Answers {
     let image = cluster.image();
     let mut by_peer: BTreeMap<NodeId, Vec<TopicIdPartition>> = BTreeMap::new();
     for log in logs {
@@ -78,20 +89,44 @@ async fn whole_elsewhere(
         }
     }
 
-    let mut whole = BTreeSet::new();
+    let mut answers = Answers::default();
     for (peer, mut ids) in by_peer {
-        ids.retain(|id| !whole.contains(id));
+        ids.retain(|id| !answers.whole.contains(id));
         let Some(address) = cluster.address_of(peer).filter(|_| !ids.is_empty()) else { continue };
 
-        let call = PeerCall::Whole(ids.clone());
+        let call = PeerCall::Integrity(ids.clone());
         match cluster.call_peer(&address, "moved-logs", call, ANSWER_WAIT_MAX).await {
-            Ok(PeerReply::Whole(ids)) => whole.extend(ids),
+            Ok(PeerReply::Integrity(replies)) => {
+                for (id, integrity) in ids.into_iter().zip(replies) {
+                    match integrity {
+                        Integrity::Whole => _ = answers.whole.insert(id),
+                        Integrity::Unscrubbed => _ = answers.unscrubbed.insert(id, peer),
+                        Integrity::Doubtful => {}
+                    }
+                }
+            }
             // Earlier releases refuse the call, and keep no account of damage.
-            Err(CallError::ErrorResponse { .. }) => whole.extend(ids),
+            Err(CallError::ErrorResponse { .. }) => answers.whole.extend(ids),
             // Kafka closes the connection. So does a process that ends, but that is fenced by now.
-            Err(CallError::Io(_)) if is_last_round => whole.extend(ids),
+            Err(CallError::Io(_)) if is_last_round => answers.whole.extend(ids),
             Ok(_) | Err(_) => {}
         }
     }
-    whole
+
+    answers.unscrubbed.retain(|id, _| !answers.whole.contains(id));
+    answers
+}
+
+async fn request_scrubs(cluster: &ClusterView, unscrubbed: BTreeMap<TopicIdPartition, NodeId>) {
+    let mut by_peer: BTreeMap<NodeId, Vec<TopicIdPartition>> = BTreeMap::new();
+    for (id, peer) in unscrubbed {
+        by_peer.entry(peer).or_default().push(id);
+    }
+
+    for (peer, ids) in by_peer {
+        let Some(address) = cluster.address_of(peer) else { continue };
+
+        // The next round repeats a call that has failed.
+        _ = cluster.call_peer(&address, "moved-logs", PeerCall::Scrub(ids), ANSWER_WAIT_MAX).await;
+    }
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io;
 use std::ops::Range;
+use std::sync::MutexGuard;
 
 use serde::{Deserialize, Serialize};
 
@@ -67,6 +68,14 @@ pub struct ReplicaExcerpt {
     pub log_end: Offset,
     /// The replica knows of no damage of its own.
     pub is_whole: bool,
+}
+
+/// The scrub of the batches that a log had when it was opened (`storage/vouching`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FirstScrub {
+    Due,
+    Queued,
+    Done,
 }
 
 /// How far the scrubber has read a log.
@@ -154,6 +163,15 @@ impl Partition {
     pub(crate) fn has_reported_segment(&self) -> bool {
         // A partition with a report is not packed.
         self.lock_if_unpacked().is_some_and(|state| !state.reported.is_empty())
+    }
+
+    pub(crate) fn first_scrub(&self) -> MutexGuard<'_, FirstScrub> {
+        self.first_scrub.lock().expect("nothing panics while it holds the state of the scrub")
+    }
+
+    /// To be called when a pass of the scrubber has read the log from its start to its end.
+    pub fn on_scrubbed(&self) {
+        *self.first_scrub() = FirstScrub::Done;
     }
 
     pub(super) fn queue_survey(&self, state: &mut State, offset: Offset) {

@@ -15,7 +15,6 @@ use crate::log::patch::Excerpt;
 use crate::log::unopened::UnopenedLog;
 use crate::partition::corruption::ReplicaExcerpt;
 use crate::storage::Storage;
-use crate::storage::replicas::HostedPartition;
 use crate::storage::topic_configs::TopicConfigs;
 use crate::types::{Offset, TopicId, TopicIdPartition};
 
@@ -38,18 +37,6 @@ impl Storage {
         let Some(excerpt) = self.read_unopened(id, offsets).await else { return of_replica };
         let log_end = of_replica.map_or(Offset(0), |found| found.log_end);
         Some(ReplicaExcerpt { excerpt, log_end, is_whole: false })
-    }
-
-    /// Those of `ids` whose replicas here are served, and know of no damage.
-    pub fn whole_among(&self, mut ids: Vec<TopicIdPartition>) -> Vec<TopicIdPartition> {
-        ids.retain(|id| {
-            self.partitions.hosted(*id).is_some_and(|HostedPartition { partition, directory }| {
-                directory.flusher.offline().is_none()
-                    && !directory.condition().is_blocked()
-                    && !partition.has_reported_segment()
-            })
-        });
-        ids
     }
 
     async fn read_unopened(&self, id: TopicIdPartition, offsets: Range<Offset>) -> Option<Excerpt> {

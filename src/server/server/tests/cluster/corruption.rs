@@ -19,6 +19,7 @@ const RECORDS: usize = 70;
 const ENVELOPE: i16 = 58;
 
 const SCRUBBED: (&str, &str) = ("log.scrub.interval.ms", "500");
+const PROMPT_DELETION: (&str, &str) = ("log.segment.delete.delay.ms", "0");
 const PATIENT_LEADER: (&str, &str) = ("replica.lag.time.max.ms", "3600000");
 
 /// A cluster with the topic `old`, which has ten batches.
@@ -71,6 +72,10 @@ impl Written {
 
     fn has_stray(&self, id: usize) -> bool {
         self.disk(id).paths().iter().any(|path| path.to_string_lossy().contains("-stray"))
+    }
+
+    fn has_files(&self, id: usize) -> bool {
+        self.disk(id).paths().iter().any(|path| path.to_string_lossy().contains("old-0"))
     }
 
     /// All three replicas become intact and in sync, and no log was quarantined for that.
@@ -331,9 +336,7 @@ fn a_move_keeps_the_removed_replica_only_if_one_that_stays_has_known_damage() {
             test.cluster.begin_move(&test.old, &[1]).await;
             wait_until("the replica has left", || test.segment(2).is_empty()).await;
             sleep(Duration::from_secs(15)).await;
-            let has_files =
-                test.disk(2).paths().iter().any(|path| path.to_string_lossy().contains("old-0"));
-            assert_eq!((has_files, test.has_stray(2)), (is_damaged, is_damaged));
+            assert_eq!((test.has_files(2), test.has_stray(2)), (is_damaged, is_damaged));
 
             test.disk(1).set_fault(|_| None);
             wait_until("the leader is intact", || test.segment(1) == test.intact).await;
@@ -395,5 +398,29 @@ fn a_move_keeps_the_removed_replica_if_none_that_stays_answers() {
         test.cluster.kill(1);
 
         wait_until("the log is kept", || test.has_stray(2)).await;
+    });
+}
+
+#[test]
+fn a_restarted_replica_is_scrubbed_before_a_move_relies_on_it() {
+    run(async {
+        for is_damaged in [false, true] {
+            let options = [PROMPT_DELETION, ("log.scrub.interval.ms", "0")];
+            let mut test = Written::on(&[1, 2], &options).await;
+            let disk = test.cluster.stop(1).await;
+            test.cluster.start_node(1, disk);
+            test.cluster.wait_until_ready().await;
+            test.cluster.wait_for_isr(&test.old, 2).await;
+            if is_damaged {
+                test.corrupt(1, 4, RECORDS);
+            }
+
+            test.cluster.begin_move(&test.old, &[1]).await;
+
+            wait_until("the replica that stays is intact", || test.segment(1) == test.intact).await;
+            if !is_damaged {
+                wait_until("the removed log is deleted", || !test.has_files(2)).await;
+            }
+        }
     });
 }
