@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ottla_base::{error, warn};
+use ottla_base::warn;
 
 use crate::client::CallError;
 use crate::env::Env;
@@ -70,12 +70,8 @@ async fn remove_or_keep(cluster: Arc<ClusterView>, storage: Arc<Storage>, mut lo
     }
 
     for log in logs {
-        match log.keep().await {
-            Ok(stray) => warn!(target: LOG_TARGET, kept_in = %stray.display(),
-                "a moved replica is kept, because those that stay are damaged or do not answer"),
-            Err(error) => error!(target: LOG_TARGET, %error,
-                "cannot keep a moved replica, although those that stay are damaged or do not answer"),
-        }
+        warn!(target: LOG_TARGET, kept_in = %log.path().display(),
+            "a moved replica is kept, because none that stays is known to be whole");
     }
 }
 

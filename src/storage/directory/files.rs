@@ -168,15 +168,15 @@ impl DirectoryFiles {
         Ok(renamed)
     }
 
-    /// Renames a deleted log, whose files are all there, to a stray one. `sync_names` makes this durable.
-    pub(crate) fn keep_deleted_log(
+    /// Renames a stray log to a deleted one, which a start removes.
+    pub(crate) fn mark_stray_deleted(
         &self,
-        deleted: &Path,
+        stray: &Path,
         name: &TopicPartition,
     ) -> io::Result<PathBuf> {
-        let stray = self.new_path(name, LogState::Stray);
-        self.env.disk().rename(deleted, &stray)?;
-        Ok(stray)
+        let deleted = self.new_path(name, LogState::Deleted);
+        self.env.disk().rename(stray, &deleted)?;
+        Ok(deleted)
     }
 
     /// A path that was never used, for a directory of this log in `state`.

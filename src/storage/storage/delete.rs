@@ -7,11 +7,12 @@
 //! | 2. The log is renamed to `-delete` | a deleted log, which it removes |
 //! | 3. Its files are removed | nothing |
 //!
-//! The owner of the storage takes step 3 for a partition that lives on elsewhere (`MovedLog`).
+//! The log of a partition that lives on elsewhere may have the last good copy of a batch. Step 2
+//! renames it to `-stray`, which no start removes, and the owner of the storage decides (`MovedLog`).
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -50,9 +51,8 @@ struct Removal {
     pending_close: Option<Unavailable>,
 }
 
-/// The renamed log of a partition that has moved to other brokers. It may have the last good copy of
-/// a batch, which only those brokers can say.
-#[must_use = "it is removed or kept"]
+/// The log of a partition that has moved to other brokers. It stays, and repairs read it, unless
+/// `remove` is called.
 pub struct MovedLog {
     pub id: TopicIdPartition,
     name: TopicPartition,
@@ -61,16 +61,23 @@ pub struct MovedLog {
     delay: Duration,
 }
 
+impl Removal {
+    /// Whether the files must stay until `MovedLog::remove`.
+    fn awaits_release(&self) -> bool {
+        self.is_moved && self.rename_to == LogState::Deleted
+    }
+}
+
 impl MovedLog {
-    pub fn remove(self) {
-        self.directory.files.remove_log_later(self.path, self.delay);
+    pub fn path(&self) -> &Path {
+        &self.path
     }
 
-    /// Makes it a stray log, which repairs read and nothing removes. Returns its path.
-    pub async fn keep(self) -> io::Result<PathBuf> {
-        let stray = self.directory.files.keep_deleted_log(&self.path, &self.name)?;
-        self.directory.sync_names().await?;
-        Ok(stray)
+    pub fn remove(self) {
+        // The new name only lets a later start finish the removal.
+        let files = &self.directory.files;
+        let path = files.mark_stray_deleted(&self.path, &self.name).unwrap_or(self.path);
+        files.remove_log_later(path, self.delay);
     }
 }
 
@@ -335,13 +342,15 @@ impl Storage {
 async fn rename_logs(storage: &Storage, directory: &Arc<LogDirectory>, logs: &[Removal]) -> bool {
     let (mut deleted, mut is_complete) = (Vec::with_capacity(logs.len()), true);
     let mut moved = Vec::new();
-    for Removal { topic_id, name, rename_to, is_moved, partition, .. } in logs {
+    for log in logs {
+        let Removal { topic_id, name, rename_to, partition, .. } = log;
         if let Some(partition) = partition {
             partition.wait_until_unused().await;
         }
         let delay = partition.as_deref().map_or(Duration::ZERO, Partition::file_delete_delay);
-        match directory.files.rename_log(name, *rename_to) {
-            Ok(path) if *rename_to == LogState::Deleted && *is_moved => moved.push(MovedLog {
+        let state = if log.awaits_release() { LogState::Stray } else { *rename_to };
+        match directory.files.rename_log(name, state) {
+            Ok(path) if log.awaits_release() => moved.push(MovedLog {
                 id: (*topic_id, name.partition),
                 name: name.clone(),
                 directory: directory.clone(),

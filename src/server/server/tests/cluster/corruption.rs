@@ -42,6 +42,18 @@ impl Written {
         written
     }
 
+    /// Broker 1 knows of a corrupt batch, and has no room to repair it. Broker 2 has it intact.
+    async fn with_unrepaired_batch() -> Written {
+        let test = Written::on(&[1, 2], &[SCRUBBED, PROMPT_DELETION]).await;
+        test.disk(1).set_fault(|path| {
+            (path.extension()? == "cleaned").then_some(std::io::ErrorKind::StorageFull)
+        });
+
+        test.corrupt(1, 4, RECORDS);
+        sleep(HIGH_WATERMARKS_CHECKPOINTED).await;
+        test
+    }
+
     fn disk(&self, id: usize) -> &MemoryDisk {
         &self.cluster.nodes[id - 1].as_ref().expect("it runs").disk
     }
@@ -397,7 +409,8 @@ fn a_move_keeps_the_removed_replica_if_none_that_stays_answers() {
         wait_until("the replica has left", || test.segment(2).is_empty()).await;
         test.cluster.kill(1);
 
-        wait_until("the log is kept", || test.has_stray(2)).await;
+        sleep(Duration::from_secs(15)).await;
+        assert!(test.has_stray(2));
     });
 }
 
@@ -418,9 +431,23 @@ fn a_restarted_replica_is_scrubbed_before_a_move_relies_on_it() {
             test.cluster.begin_move(&test.old, &[1]).await;
 
             wait_until("the replica that stays is intact", || test.segment(1) == test.intact).await;
-            if !is_damaged {
-                wait_until("the removed log is deleted", || !test.has_files(2)).await;
-            }
+            wait_until("the removed log is deleted", || !test.has_files(2)).await;
         }
+    });
+}
+
+#[test]
+fn a_removed_replica_with_the_last_good_copy_outlives_a_crash_of_its_broker() {
+    run(async {
+        let mut test = Written::with_unrepaired_batch().await;
+        test.cluster.begin_move(&test.old, &[1]).await;
+        wait_until("the replica has left", || test.segment(2).is_empty()).await;
+
+        let disk = test.cluster.kill(2);
+        test.cluster.start_node(2, disk);
+        test.cluster.wait_until_ready().await;
+
+        test.disk(1).set_fault(|_| None);
+        wait_until("the leader is intact", || test.segment(1) == test.intact).await;
     });
 }
