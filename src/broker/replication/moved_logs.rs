@@ -53,7 +53,7 @@ async fn remove_or_keep(cluster: Arc<ClusterView>, storage: Arc<Storage>, mut lo
         let is_needless = |log: &mut MovedLog| {
             answers.whole.contains(&log.id) || image.partition(log.id.0, log.id.1).is_none()
         };
-        logs.extract_if(.., is_needless).for_each(MovedLog::remove);
+        MovedLog::remove_all(logs.extract_if(.., is_needless).collect(), &storage).await;
 
         if !answers.unscrubbed.is_empty() {
             // A scrub takes as long as its log is large, so the patience begins at its end.

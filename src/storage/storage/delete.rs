@@ -9,6 +9,7 @@
 //!
 //! The log of a partition that lives on elsewhere may have the last good copy of a batch. Step 2
 //! renames it to `-stray`, which no start removes, and the owner of the storage decides (`MovedLog`).
+//! On a full disk such a log keeps its name, and step 0 waits for that decision.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -43,7 +44,7 @@ struct Removal {
     topic_id: TopicId,
     name: TopicPartition,
     rename_to: LogState,
-    /// The partition lives on, on other brokers.
+    /// The partition lives on, on other brokers, and none of them has vouched for its copy yet.
     is_moved: bool,
     /// Set if it was open: tasks may still use its files.
     partition: Option<Arc<Partition>>,
@@ -52,7 +53,7 @@ struct Removal {
 }
 
 /// The log of a partition that has moved to other brokers. It stays, and repairs read it, unless
-/// `remove` is called.
+/// `remove_all` gets it.
 pub struct MovedLog {
     pub id: TopicIdPartition,
     name: TopicPartition,
@@ -62,7 +63,7 @@ pub struct MovedLog {
 }
 
 impl Removal {
-    /// Whether the files must stay until `MovedLog::remove`.
+    /// Whether the files must stay until `MovedLog::remove_all`.
     fn awaits_release(&self) -> bool {
         self.is_moved && self.rename_to == LogState::Deleted
     }
@@ -73,11 +74,24 @@ impl MovedLog {
         &self.path
     }
 
-    pub fn remove(self) {
-        // The new name only lets a later start finish the removal.
-        let files = &self.directory.files;
-        let path = files.mark_stray_deleted(&self.path, &self.name).unwrap_or(self.path);
-        files.remove_log_later(path, self.delay);
+    /// The caller does not hold `lock_replicas`.
+    pub async fn remove_all(logs: Vec<MovedLog>, storage: &Arc<Storage>) {
+        let mut unrenamed = Vec::new();
+        for log in logs {
+            let files = &log.directory.files;
+            if log.path == files.log_path(&log.name) {
+                unrenamed.push(log);
+                continue;
+            }
+
+            // The new name only lets a later start finish the removal.
+            let path = files.mark_stray_deleted(&log.path, &log.name).unwrap_or(log.path);
+            files.remove_log_later(path, log.delay);
+        }
+
+        if !unrenamed.is_empty() {
+            storage.delete_released(&unrenamed).await;
+        }
     }
 }
 
@@ -244,6 +258,40 @@ impl Storage {
         }
     }
 
+    /// Deletes moved logs that a full disk has left under their own names. They go together,
+    /// because one alone may not free enough room for the checkpoints.
+    async fn delete_released(self: &Arc<Self>, released: &[MovedLog]) {
+        let _locked = self.lock_replicas().await;
+        let image = self.image();
+
+        for directory in self.directories.iter().filter(|_| !self.is_stopping()) {
+            let mut logs = Vec::new();
+            for log in released.iter().filter(|log| Arc::ptr_eq(&log.directory, directory)) {
+                // The replica may have come back, or a retry may have renamed the log.
+                if !self.partitions.is_undeleted(directory, log.id)
+                    || self.is_name_in_use(directory, &log.name, &image)
+                {
+                    continue;
+                }
+
+                self.partitions.apply(directory, log.id, ReplicaEvent::Removed);
+                directory.remove_entries(&log.name);
+                logs.push(Removal {
+                    topic_id: log.id.0,
+                    name: log.name.clone(),
+                    rename_to: LogState::Deleted,
+                    is_moved: false,
+                    partition: None,
+                    pending_close: None,
+                });
+            }
+
+            if !logs.is_empty() {
+                self.delete_logs(directory, logs).await;
+            }
+        }
+    }
+
     /// Whether a replica of this name belongs in `directory`.
     pub(super) fn is_name_in_use(
         &self,
@@ -294,8 +342,14 @@ impl Storage {
             }
         }
 
-        let is_done = self.forget_logs(&directory, &logs).await
-            && rename_logs(&self, &directory, &logs).await;
+        let forgotten = self.forget_logs(&directory, &logs).await;
+        let is_done =
+            forgotten == CheckpointOutcome::Written && rename_logs(&self, &directory, &logs).await;
+        let unrenamed = match forgotten {
+            CheckpointOutcome::DiskFull => moved_logs_in_place(&directory, &logs).await,
+            _ => Vec::new(),
+        };
+
         for Removal { topic_id, name, rename_to, .. } in &logs {
             match is_done {
                 true => self.partitions.apply(
@@ -307,13 +361,18 @@ impl Storage {
             }
         }
         self.deletions.count(&directory, &logs, -1);
+
+        if !unrenamed.is_empty() {
+            self.report(Change::MovedAway(unrenamed));
+        }
     }
 
     /// Steps 0 and 1. The logs keep their names meanwhile, so that a later start knows whose entries these are.
-    async fn forget_logs(&self, directory: &LogDirectory, logs: &[Removal]) -> bool {
+    async fn forget_logs(&self, directory: &LogDirectory, logs: &[Removal]) -> CheckpointOutcome {
         // A log that has moved must keep its mark as long as its name.
         let may_empty = |log: &&Removal| {
             log.rename_to == LogState::Deleted
+                && !log.awaits_release()
                 && (log.partition.is_some()
                     || directory.files.is_marked_moved(&log.name).is_ok_and(|it| !it))
         };
@@ -333,9 +392,33 @@ impl Storage {
             }
             self.env.clock().sleep(DISK_FULL_RETRY_INTERVAL).await;
             done = self.rewrite_checkpoints(directory).await;
+
+            // The room may have to come from the moved logs, which are released only after this.
+            if logs.iter().any(Removal::awaits_release) {
+                break;
+            }
         }
-        done == CheckpointOutcome::Written
+        done
     }
+}
+
+/// The moved ones among `logs`, which still have their own names.
+async fn moved_logs_in_place(directory: &Arc<LogDirectory>, logs: &[Removal]) -> Vec<MovedLog> {
+    let mut moved = Vec::new();
+    for log in logs.iter().filter(|log| log.awaits_release()) {
+        if let Some(partition) = &log.partition {
+            partition.wait_until_unused().await;
+        }
+
+        moved.push(MovedLog {
+            id: (log.topic_id, log.name.partition),
+            name: log.name.clone(),
+            directory: directory.clone(),
+            path: directory.files.log_path(&log.name),
+            delay: Duration::ZERO,
+        });
+    }
+    moved
 }
 
 /// Steps 2 and 3. Returns false if some of the logs may still have their names after a restart.

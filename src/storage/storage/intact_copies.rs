@@ -71,7 +71,8 @@ impl Storage {
         id: TopicIdPartition,
         name: &TopicPartition,
     ) -> Vec<PathBuf> {
-        let is_unopened = self.partitions.is_unopened(id);
+        let is_unopened =
+            self.partitions.is_unopened(id) || self.partitions.is_undeleted(directory, id);
         let mut logs = directory.files.logs().unwrap_or_default();
 
         logs.retain(|log| match log.state {

@@ -451,3 +451,26 @@ fn a_removed_replica_with_the_last_good_copy_outlives_a_crash_of_its_broker() {
         wait_until("the leader is intact", || test.segment(1) == test.intact).await;
     });
 }
+
+#[test]
+fn a_full_disk_empties_a_removed_replica_only_when_one_that_stays_is_whole() {
+    run(async {
+        let test = Written::with_unrepaired_batch().await;
+        test.disk(2).set_fault(|path| {
+            let is_checkpoint = path.to_string_lossy().ends_with("offset-checkpoint.tmp");
+            is_checkpoint.then_some(std::io::ErrorKind::StorageFull)
+        });
+
+        test.cluster.begin_move(&test.old, &[1]).await;
+        sleep(Duration::from_secs(15)).await;
+        assert_eq!(test.segment(2), test.intact);
+
+        test.disk(1).set_fault(|_| None);
+        sleep(Duration::from_secs(130)).await;
+        assert_eq!(test.segment(1), test.intact);
+        assert!(test.segment(2).is_empty());
+
+        test.disk(2).set_fault(|_| None);
+        wait_until("the removed log is deleted", || !test.has_files(2)).await;
+    });
+}
