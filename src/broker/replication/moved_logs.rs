@@ -14,6 +14,7 @@ use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::peers::cluster::ClusterView;
 use crate::peers::peer_call::{PeerCall, PeerReply};
+use crate::protocol::error::ErrorCode;
 use crate::storage::Storage;
 use crate::storage::delete::MovedLog;
 use crate::storage::vouching::Integrity;
@@ -25,6 +26,28 @@ const ANSWER_WAIT_MAX: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// So long a removed log waits for a replica that is repaired, paused or restarted.
 const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Kafka closes its connection at each of our calls. A process that ends does so only once.
+const KAFKA_CLOSES_MIN: u32 = 5;
+
+/// Recognizes the peers that do not know the call. They keep no account of damage, so a move relies
+/// on them as it does in Kafka.
+#[derive(Default)]
+struct OlderPeers {
+    closes_in_a_row: BTreeMap<NodeId, u32>,
+}
+
+impl OlderPeers {
+    /// To be called with the outcome of each call.
+    fn recognize(&mut self, peer: NodeId, reply: &Result<PeerReply, CallError>) -> bool {
+        let closes = self.closes_in_a_row.entry(peer).or_default();
+        *closes = if matches!(reply, Err(CallError::Io(_))) { *closes + 1 } else { 0 };
+
+        let is_earlier_release =
+            matches!(reply, Err(CallError::ErrorResponse { code: ErrorCode::InvalidRequest }));
+        is_earlier_release || *closes >= KAFKA_CLOSES_MIN
+    }
+}
 
 /// The answers of the live replicas in the ISRs, in one round of questions.
 #[derive(Default)]
@@ -46,9 +69,10 @@ async fn remove_or_keep(cluster: Arc<ClusterView>, storage: Arc<Storage>, mut lo
 
     let clock = cluster.env.clock();
     let mut deadline = clock.now().after(PATIENCE);
+    let mut older = OlderPeers::default();
     loop {
         let is_last_round = clock.now() >= deadline;
-        let answers = ask_replicas(&cluster, &logs, is_last_round).await;
+        let answers = ask_replicas(&cluster, &logs, &mut older).await;
         let image = cluster.image();
         let is_needless = |log: &mut MovedLog| {
             answers.whole.contains(&log.id) || image.partition(log.id.0, log.id.1).is_none()
@@ -75,7 +99,7 @@ async fn remove_or_keep(cluster: Arc<ClusterView>, storage: Arc<Storage>, mut lo
     }
 }
 
-async fn ask_replicas(cluster: &ClusterView, logs: &[MovedLog], is_last_round: bool) -> Answers {
+async fn ask_replicas(cluster: &ClusterView, logs: &[MovedLog], older: &mut OlderPeers) -> Answers {
     let image = cluster.image();
     let mut by_peer: BTreeMap<NodeId, Vec<TopicIdPartition>> = BTreeMap::new();
     for log in logs {
@@ -91,21 +115,17 @@ async fn ask_replicas(cluster: &ClusterView, logs: &[MovedLog], is_last_round: b
         let Some(address) = cluster.address_of(peer).filter(|_| !ids.is_empty()) else { continue };
 
         let call = PeerCall::Integrity(ids.clone());
-        match cluster.call_peer(&address, "moved-logs", call, ANSWER_WAIT_MAX).await {
-            Ok(PeerReply::Integrity(replies)) => {
-                for (id, integrity) in ids.into_iter().zip(replies) {
-                    match integrity {
-                        Integrity::Whole => _ = answers.whole.insert(id),
-                        Integrity::Unscrubbed => _ = answers.unscrubbed.insert(id, peer),
-                        Integrity::Doubtful => {}
-                    }
+        let reply = cluster.call_peer(&address, "moved-logs", call, ANSWER_WAIT_MAX).await;
+        if older.recognize(peer, &reply) {
+            answers.whole.extend(ids);
+        } else if let Ok(PeerReply::Integrity(replies)) = reply {
+            for (id, integrity) in ids.into_iter().zip(replies) {
+                match integrity {
+                    Integrity::Whole => _ = answers.whole.insert(id),
+                    Integrity::Unscrubbed => _ = answers.unscrubbed.insert(id, peer),
+                    Integrity::Doubtful => {}
                 }
             }
-            // Earlier releases refuse the call, and keep no account of damage.
-            Err(CallError::ErrorResponse { .. }) => answers.whole.extend(ids),
-            // Kafka closes the connection. So does a process that ends, but that is fenced by now.
-            Err(CallError::Io(_)) if is_last_round => answers.whole.extend(ids),
-            Ok(_) | Err(_) => {}
         }
     }
 
@@ -124,5 +144,36 @@ async fn request_scrubs(cluster: &ClusterView, unscrubbed: BTreeMap<TopicIdParti
 
         // The next round repeats a call that has failed.
         _ = cluster.call_peer(&address, "moved-logs", PeerCall::Scrub(ids), ANSWER_WAIT_MAX).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use super::*;
+
+    const PEER: NodeId = NodeId(1);
+
+    #[test]
+    fn only_a_peer_that_closes_each_connection_is_taken_for_kafka() {
+        let closed = Err(CallError::Io(io::ErrorKind::UnexpectedEof.into()));
+        let mut older = OlderPeers::default();
+
+        for _ in 0..2 {
+            assert!(!older.recognize(PEER, &Ok(PeerReply::Integrity(Vec::new()))));
+            assert!(!(1..KAFKA_CLOSES_MIN).any(|_| older.recognize(PEER, &closed)));
+        }
+
+        assert!(older.recognize(PEER, &closed));
+    }
+
+    #[test]
+    fn a_peer_that_denies_the_call_is_not_taken_for_an_earlier_release() {
+        let refused = |code| Err(CallError::ErrorResponse { code });
+        let mut older = OlderPeers::default();
+
+        assert!(!older.recognize(PEER, &refused(ErrorCode::ClusterAuthorizationFailed)));
+        assert!(older.recognize(PEER, &refused(ErrorCode::InvalidRequest)));
     }
 }
