@@ -107,25 +107,27 @@ async fn end_deletion(
                 tiering.delete_records(partition, to).await.map_err(|error| error.to_code())?;
         }
 
-        check_deleted(ctx, partition, start)?;
+        check_deleted(partition, start)?;
         let on_disks = partition.wait_for_low_watermark(start).await;
-        on_disks.map(|start| start.min(in_store)).map_err(|error| error.to_code())
+        let on_disks = on_disks.map_err(|error| error.to_code())?;
+
+        // Only a response without an error promises that the records stay deleted.
+        ctx.broker.env().probe(|| probe::Event::RecordsDeleted {
+            topic: partition.topic_id,
+            partition: partition.index,
+            start,
+        });
+        Ok(on_disks.min(in_store))
     };
     clock.timeout(limit, deleting).await.map_err(|_| ErrorCode::RequestTimedOut)?
 }
 
 /// Checks that the log starts at the requested offset or later.
-fn check_deleted(
-    ctx: &RequestContext,
-    partition: &Partition,
-    start: Offset,
-) -> Result<(), ErrorCode> {
+fn check_deleted(partition: &Partition, start: Offset) -> Result<(), ErrorCode> {
     if partition.log_start() < start {
         // The partition was deleted meanwhile, or its directory failed or is full.
         let unavailable = partition.unavailable();
         return Err(unavailable.as_ref().map_or(ErrorCode::KafkaStorageError, ToCode::to_code));
     }
-    let (topic, partition) = (partition.topic_id, partition.index);
-    ctx.broker.env().probe(|| probe::Event::RecordsDeleted { topic, partition, start });
     Ok(())
 }
