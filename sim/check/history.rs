@@ -90,19 +90,35 @@ pub fn check(history: &[Entry], rules: &Conditions) -> Result<Summary, Violation
     let mut summary = Summary::default();
     let tables = HistoryIndex::build(history)?;
     fault_free::check(&tables, rules)?;
-    producers::check(&tables, rules, &mut summary)?;
-    for log in 0..tables.logs.len() {
-        let shown = records::read_records(&tables, &tables.logs[log])?;
-        let copies = records::check(&tables, rules, log, &shown, &mut summary.cases)?;
-        order::check(&tables, log, &copies)?;
-        ends::check(&tables, rules, log, &mut summary.cases)?;
-        times::check(&tables, rules, log, &shown, &mut summary)?;
-    }
+    check_logs(&tables, rules, &mut summary)?;
     deletions::check(&tables, rules, &mut summary.cases)?;
     admin::check(&tables, rules, &mut summary)?;
     transactions::check(history)?;
     count(&tables, &mut summary);
     Ok(summary)
+}
+
+/// For the history of a run that goes on. Its logs have had no last reading, so they are judged as
+/// those of deleted topics are: by what was read, and not by what is missing.
+pub fn check_so_far(history: &[Entry], rules: &Conditions) -> Result<(), Violation> {
+    check_logs(&HistoryIndex::build_so_far(history), rules, &mut Summary::default())
+}
+
+fn check_logs(
+    tables: &HistoryIndex,
+    rules: &Conditions,
+    summary: &mut Summary,
+) -> Result<(), Violation> {
+    producers::check(tables, rules, summary)?;
+
+    for log in 0..tables.logs.len() {
+        let shown = records::read_records(tables, &tables.logs[log])?;
+        let copies = records::check(tables, rules, log, &shown, &mut summary.cases)?;
+        order::check(tables, log, &copies)?;
+        ends::check(tables, rules, log, &mut summary.cases)?;
+        times::check(tables, rules, log, &shown, summary)?;
+    }
+    Ok(())
 }
 
 /// For the history of a cluster up to a restore point, and then of the restored one. Only records and transactions
@@ -132,5 +148,21 @@ fn count(tables: &HistoryIndex, summary: &mut Summary) {
     for log in &tables.logs {
         summary.read += log.read_last;
         summary.consumed += log.read - log.read_last;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::history_builder::HistoryBuilder;
+    use crate::check::Invariant;
+
+    #[test]
+    fn a_wrong_answer_is_found_without_a_last_reading() {
+        let sent = HistoryBuilder::new().send(0, &[1, 2, 3]).acknowledged(0, 0);
+        let told = sent.listed(-1, Some(3), None);
+        assert_eq!(told.first_early_violation(), None);
+
+        let fallen = told.listed(-1, Some(2), None);
+        assert_eq!(fallen.first_early_violation(), Some(Invariant::HighWatermarkNeverFalls));
     }
 }

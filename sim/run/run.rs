@@ -46,6 +46,7 @@ use crate::workload::transact::copies;
 use crate::workload::{self, Role, Workload};
 use crate::world::{ClientPanic, Hardware, Kill, Running, World, client_program};
 
+mod history_watch;
 mod hooks;
 mod no_budget;
 
@@ -232,7 +233,7 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     }
 
     let observers = Observers::install(&world, &plan);
-    let Observers { workload, budget, checker, last_copy, operator } = observers.clone();
+    let Observers { workload, budget, checker, last_copy, operator, .. } = observers.clone();
     *remains.checker.lock().unwrap() = Some(checker.clone());
     *remains.workload.lock().unwrap() = Some(workload.clone());
     remains.last_copy.get_or_init(|| last_copy.clone());
@@ -272,6 +273,7 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     wait_for_metadata(&world, &operator, &checker, &plan).await?;
     wait_for_ports(&world, &plan).await;
     restore::keep_remains(&world, &backup);
+    observers.history_watch.end();
     start_client(&world, &workload, Role::LastReader);
     wait_for_clients(&world, &operator, &budget, &workload, || true).await?;
     check_unexpected_stop(&operator)?;

@@ -447,6 +447,11 @@ impl History {
     pub fn entries(&self) -> Vec<Entry> {
         self.entries.lock().unwrap().clone()
     }
+
+    /// Lets `read` see the entries without a copy. It must add none.
+    pub fn with_entries<T>(&self, read: impl FnOnce(&[Entry]) -> T) -> T {
+        read(&self.entries.lock().unwrap())
+    }
 }
 
 pub fn write(entries: &[Entry], to: &mut impl Write) -> io::Result<()> {

@@ -1,6 +1,6 @@
 //! Histories made by hand, for the tests of the checkers. They speak of one partition of `t#1`.
 
-use super::{Conditions, Excuse, Summary, check};
+use super::{Conditions, Excuse, Summary, check, check_so_far};
 use crate::check::Invariant;
 use ottla_sim_world::history::{Answer, Entry, Expected, HistoryEvent, Operation, Sequence};
 
@@ -225,7 +225,23 @@ impl HistoryBuilder {
         check(&self.entries, &self.rules).map_err(|violation| violation.invariant)
     }
 
+    /// What a run would have been stopped for, at any moment before its last reading.
+    pub fn first_early_violation(&self) -> Option<Invariant> {
+        let is_early = |entry: &&Entry| {
+            !matches!(
+                entry.what,
+                HistoryEvent::Read { last: true, .. } | HistoryEvent::Bounds { .. }
+            )
+        };
+        let mut ends = 0..=self.entries.iter().take_while(is_early).count();
+
+        let violation = ends.find_map(|end| check_so_far(&self.entries[..end], &self.rules).err());
+        violation.map(|violation| violation.invariant)
+    }
+
     pub fn passes(&self) -> Summary {
+        assert_eq!(self.first_early_violation(), None, "each part of a sound history is sound");
+
         match check(&self.entries, &self.rules) {
             Ok(summary) => summary,
             Err(violation) => panic!("{}: {}", violation.invariant, violation.evidence),

@@ -83,6 +83,13 @@ pub enum BatchOutcome {
 
 impl<'a> HistoryIndex<'a> {
     pub fn build(history: &'a [Entry]) -> Result<HistoryIndex<'a>, Violation> {
+        let tables = HistoryIndex::build_so_far(history);
+        tables.check_everything_read()?;
+        Ok(tables)
+    }
+
+    /// For a history that may lack its last reading.
+    pub fn build_so_far(history: &'a [Entry]) -> HistoryIndex<'a> {
         let mut tables = HistoryIndex {
             history,
             logs: vec![],
@@ -103,8 +110,7 @@ impl<'a> HistoryIndex<'a> {
             ends.for_each(|end| log.ends.add(end));
         }
         tables.batch_of_record.sort_unstable();
-        tables.check_everything_read()?;
-        Ok(tables)
+        tables
     }
 
     fn add(&mut self, place: usize, process: &'a str, what: &'a HistoryEvent) {

@@ -267,10 +267,8 @@ impl RecordChecker<'_> {
             return Ok(());
         }
         let instead = instead.map_or("nothing".to_string(), |it| format!("{:016x}", it.record));
-        let held = self
-            .log
-            .bounds
-            .map_or("a log that was deleted".to_string(), |_| format!("a log of {start} to {end}"));
+        let held =
+            self.log.bounds.map_or("its log".to_string(), |_| format!("a log of {start} to {end}"));
         let evidence = format!(
             "{batch} of {len} records was acknowledged at offset {base} and is gone from {held}, \
              where {instead} is:\n{told}"

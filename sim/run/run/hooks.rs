@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use ottla::env::probe::Event;
 
+use super::history_watch::HistoryWatch;
 use crate::budget::Budget;
 use crate::check::addresses::AddressChecker;
 use crate::check::damage::DamageChecker;
@@ -26,6 +27,7 @@ pub(super) struct Observers {
     pub checker: Arc<StateChecker>,
     pub last_copy: Arc<LastCopyChecker>,
     pub operator: Arc<Operator>,
+    pub history_watch: Arc<HistoryWatch>,
 }
 
 impl Observers {
@@ -42,6 +44,7 @@ impl Observers {
             ),
             last_copy: LastCopyChecker::new(world, plan, &budget),
             operator: Arc::default(),
+            history_watch: Arc::new(HistoryWatch::new(super::conditions(plan))),
             budget,
             checker,
         };
@@ -68,8 +71,8 @@ impl Observers {
     }
 
     fn with_budget(self) -> Observer {
-        let Observers { workload, budget, checker, last_copy, operator } = self;
-        let damage = DamageChecker::new(budget);
+        let Observers { workload, budget, checker, last_copy, operator, history_watch } = self;
+        let damage = DamageChecker::new(budget.clone());
         let syncs = FailedSyncChecker::default();
         let latency = LatencyChecker::of(&workload.plan);
         let addresses = AddressChecker::of(&workload.plan);
@@ -103,6 +106,11 @@ impl Observers {
             }
             if let Some(causes) = &causes {
                 causes.observe(world, &checker, &workload, node, event);
+            }
+
+            // Once a fault has destroyed data, the end of the run sorts out what is still promised.
+            if budget.is_intact() {
+                history_watch.check_if_due(world.now(), &workload.history);
             }
         })
     }
