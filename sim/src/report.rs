@@ -119,7 +119,9 @@ pub fn page(source: &Source) -> String {
         commands: commands(source),
         end_us: last_us.max(1),
         calm_us: plan.lasts_ms * 1000,
-        violation_us: failure.map(|_| last_us),
+        violation_us: failure.map(|failure| {
+            explanation::moment_us(failure).map_or(last_us, |at_us| at_us.min(last_us))
+        }),
         flag: failure.map_or(String::new(), |failure| match failure.invariant {
             Some(invariant) => format!("{invariant:?}"),
             None => format!("{:?}", failure.kind).to_lowercase(),

@@ -155,7 +155,10 @@ pub fn failure_text(report: &Report, command: &str, dir: &Path) -> String {
     lines.push(String::new());
     lines.push(format!("  {}", headline(report)));
     lines.push(format!("  plan, history, events and report are in {}", dir.display()));
-    lines.push("  this replays it, and with --html FILE draws it:".to_string());
+    lines.push(
+        "  this replays it; --html FILE draws it, and `shrink` for `replay` makes it small:"
+            .to_string(),
+    );
     lines.push(command.to_string());
     lines.join("\n")
 }

@@ -182,6 +182,11 @@ fn unwrapped(words: &str) -> String {
 /// The last event, when it is what the evidence speaks of, and what was said of that log before.
 pub fn marked(source: &Source) -> Vec<u64> {
     let Some(failure) = &source.report.failure else { return vec![] };
+    if super::explanation::moment_us(failure).is_some() {
+        // The violation is an answer to a client, so the last probes have nothing to do with it.
+        return vec![];
+    }
+
     let log = |event: &Event| series::log_of(event).map(|(t, p)| source.names.of_log(t, p));
     let mentions = Mentions::of(&failure.evidence);
     let Some(last) = source.trace.last() else { return vec![] };

@@ -9,7 +9,8 @@ use super::events::{self, Kind};
 use super::names::{Mentions, TopicNames};
 use super::{clients, micros};
 use crate::history;
-use crate::run::RunOutcome;
+use crate::invariants::Invariant;
+use crate::run::{Failure, RunOutcome};
 use crate::trace;
 
 /// Lines about faults, about the brokers' logs, and about clients.
@@ -41,7 +42,7 @@ pub fn explain(outcome: &mut RunOutcome) {
 
     let names = TopicNames::new(topics);
     let mentions = Mentions::of(&failure.evidence);
-    let moment_us = moment_us(&failure.evidence).unwrap_or(report.simulated_ms * 1000 + 1000);
+    let moment_us = moment_us(failure).unwrap_or(report.simulated_ms * 1000 + 1000);
     let entries = || earlier.iter().chain(trace.iter());
     let line = |entry: &trace::Entry| Line {
         at_us: micros(entry.at),
@@ -50,7 +51,9 @@ pub fn explain(outcome: &mut RunOutcome) {
     };
     let faults = entries().filter(|entry| is_fault(entry)).map(line);
     let mut of_logs: Vec<Line> = entries().filter(|entry| is_of_log(entry)).map(line).collect();
-    if of_logs.iter().any(|line| mentions.has_log_of(&line.words, &names)) {
+    if mentions.has_log_of(&failure.evidence, &names)
+        || of_logs.iter().any(|line| mentions.has_log_of(&line.words, &names))
+    {
         of_logs.retain(|line| mentions.has_log_of(&line.words, &names));
     } else if of_logs.iter().any(|line| mentions.has(&line.place)) {
         of_logs.retain(|line| mentions.has(&line.place));
@@ -63,10 +66,16 @@ pub fn explain(outcome: &mut RunOutcome) {
     report.explanation = lines.iter().map(Line::text).collect();
 }
 
-/// The latest time in the evidence. The checkers of the history judge long after it.
-fn moment_us(evidence: &str) -> Option<u64> {
+/// When the wrong answer was given: the latest time in the evidence. `None` if the run ended at
+/// the violation, or if a record is lost, whose evidence has only the time of its promise.
+pub fn moment_us(failure: &Failure) -> Option<u64> {
+    if failure.invariant == Some(Invariant::AcknowledgedNeverLost) {
+        return None;
+    }
+
+    let evidence = &failure.evidence;
     let seconds = |text: &str| text.split_once(" s ")?.0.parse::<f64>().ok();
-    evidence.split("at ").filter_map(seconds).map(|seconds| (seconds * 1e6) as u64).max()
+    evidence.split("at ").filter_map(seconds).map(|seconds| (seconds * 1e6).round() as u64).max()
 }
 
 fn is_fault(entry: &trace::Entry) -> bool {
@@ -122,10 +131,11 @@ fn plain(value: &Value) -> String {
     }
 }
 
-/// Those nearest to the moment. Of one kind and place only `alike_max`, so that common events hide no rare one.
+/// The last lines up to the moment. Of one kind and place only `alike_max`, so that common events hide no rare one.
 fn nearest(mut lines: Vec<Line>, moment_us: u64, alike_max: usize, count_max: usize) -> Vec<Line> {
+    lines.retain(|line| line.at_us <= moment_us);
     lines.reverse();
-    lines.cold_sort_by_key(|line| line.at_us.abs_diff(moment_us));
+    lines.cold_sort_by_key(|line| moment_us - line.at_us);
 
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     lines.retain(|line| {
@@ -146,5 +156,26 @@ impl Line {
             words.push('…');
         }
         format!("{:11.6} s  {:<12} {words}", self.at_us as f64 / 1e6, self.place)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_after_the_wrong_answer_is_said_to_have_led_to_it() {
+        let failure = Failure {
+            kind: crate::invariants::Kind::Safety,
+            invariant: Some(Invariant::HighWatermarkNeverFalls),
+            evidence: "at 1.000000 s consumer-0: 7\nat 15.500001 s consumer-0: 5".to_owned(),
+            events: vec![],
+        };
+        let line = |at_us| Line { at_us, place: String::new(), words: String::new() };
+        let lines = [1, 2, 15_500_001, 15_500_002].map(line).into();
+
+        let shown = nearest(lines, moment_us(&failure).unwrap(), 2, 2);
+
+        assert_eq!(shown.iter().map(|line| line.at_us).collect::<Vec<_>>(), [2, 15_500_001]);
     }
 }
