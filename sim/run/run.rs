@@ -149,18 +149,25 @@ pub struct RunOutcome {
 
 /// Keeps that many of the last entries of the trace.
 pub fn run_with_trace(plan: Plan, kept_max: usize) -> RunOutcome {
+    run_until(plan, kept_max, None)
+}
+
+/// A run that reaches the simulated time `until` ends with a panic of madsim. Before that it is the
+/// same run as without a limit.
+pub fn run_until(plan: Plan, kept_max: usize, until: Option<Duration>) -> RunOutcome {
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
     let running = thread
-        .spawn(move || run_on_this_thread(plan, kept_max))
+        .spawn(move || run_on_this_thread(plan, kept_max, until))
         .expect("the system has a thread left");
     running.join().expect("a run catches its panics")
 }
 
-fn run_on_this_thread(plan: Plan, kept_max: usize) -> RunOutcome {
+fn run_on_this_thread(plan: Plan, kept_max: usize, until: Option<Duration>) -> RunOutcome {
     let remains = RunState::default();
     record_first_panic(remains.panic.clone());
     let seed = plan.seed;
-    let runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
+    let mut runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
+    runtime.set_time_limit(until.unwrap_or(Duration::MAX));
     // The records that the disk loses must still be expected at the end.
     let plan = if plan.canary { plan.without_deletion() } else { plan };
     let plan = Arc::new(plan);

@@ -55,6 +55,9 @@ const ALONE_MAX: usize = 32;
 /// nothing else helps: the smaller plan may need luck of its own.
 const VARIANTS: [usize; 3] = [1, 2, 4];
 
+/// In the first rounds, each list is cut into at most so many pieces.
+const COARSE_PIECES: [usize; 3] = [1, 2, 8];
+
 /// Says which plans fail as the first one did.
 pub trait Oracle {
     /// The first of `count` candidates that does, if there is still time to look.
@@ -84,12 +87,14 @@ pub fn shrink(
 ) -> Value {
     let mut shrinking = Shrinking { plan, oracle, variants: 1 };
     shrinking.until(failed_ms);
+    shrinking.drop_coarsely();
+
     for variants in VARIANTS {
         shrinking.variants = variants;
         loop {
             let before = shrinking.plan.clone();
             shrinking.shorten();
-            shrinking.drop_elements();
+            shrinking.drop_elements(usize::MAX);
             shrinking.simplify(defaults);
             shrinking.lower();
             if shrinking.plan == before || shrinking.oracle.is_over() {
@@ -143,19 +148,34 @@ impl<O: Oracle> Shrinking<'_, O> {
         }
     }
 
+    /// Whole features and large pieces of all lists go first, because each makes all later runs
+    /// cheaper. A plan that has lost them is a new run, which may need luck of its own.
+    fn drop_coarsely(&mut self) {
+        self.variants = VARIANTS[1];
+
+        for feature in self.plan.objects().into_iter().filter(Pattern::is_top_level) {
+            self.set(&feature, Value::Null);
+        }
+        for pieces_max in COARSE_PIECES {
+            self.drop_elements(pieces_max);
+            self.shorten();
+        }
+    }
+
     /// Outer lists first: whole clients go before their bursts are looked at one by one.
-    fn drop_elements(&mut self) {
+    fn drop_elements(&mut self, pieces_max: usize) {
         for pattern in self.plan.lists() {
             if !FIXED.contains(&pattern.last()) {
-                self.drop_from(&pattern);
+                self.drop_from(&pattern, pieces_max);
             }
         }
     }
 
     /// Large pieces first, all lists of the pattern being one.
-    fn drop_from(&mut self, pattern: &Pattern) {
+    fn drop_from(&mut self, pattern: &Pattern, pieces_max: usize) {
         let mut piece = self.plan.elements(pattern);
-        while piece > 0 {
+        let piece_min = (piece / pieces_max).max(1);
+        while piece >= piece_min {
             let mut at = 0;
             loop {
                 let left = self.plan.elements(pattern).saturating_sub(at);
@@ -177,7 +197,7 @@ impl<O: Oracle> Shrinking<'_, O> {
         }
         for pattern in self.plan.objects() {
             if MAPS.contains(&pattern.last()) {
-                self.drop_from(&pattern);
+                self.drop_from(&pattern, usize::MAX);
             }
         }
         for pattern in self.plan.leaves() {

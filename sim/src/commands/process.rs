@@ -34,6 +34,9 @@ pub struct Arguments {
     /// Where its remains go if it fails
     #[arg(long)]
     keep: Option<PathBuf>,
+    /// Give the run up at this simulated time
+    #[arg(long)]
+    until_ms: Option<u64>,
 }
 
 /// The process's own side.
@@ -42,7 +45,8 @@ pub fn one(arguments: &Arguments) -> i32 {
         Ok(plan) => plan,
         Err(error) => return super::complain(&error),
     };
-    let mut outcome = run::run_with_trace(plan.clone(), trace::KEPT_MAX);
+    let until = arguments.until_ms.map(Duration::from_millis);
+    let mut outcome = run::run_until(plan.clone(), trace::KEPT_MAX, until);
     match arguments.keep {
         Some(_) => explain(&mut outcome),
         None => complete(&mut outcome),
@@ -91,7 +95,7 @@ pub fn limit_of(plan: &Plan) -> Duration {
 /// Runs a plan in a process of its own. The remains of a failure go to `keep`.
 pub fn run(plan: &Plan, keep: Option<&Path>, limit: Duration) -> Report {
     let json = serde_json::to_string(plan).expect("a plan is plain data");
-    run_json(json, keep, limit).unwrap_or_else(|evidence| {
+    run_json(json, keep, limit, None).unwrap_or_else(|evidence| {
         let failure = Failure { kind: Kind::Harness, invariant: None, evidence, events: vec![] };
         let report = Report { seed: plan.seed, failure: Some(failure), ..Report::default() };
         if let Some(dir) = keep
@@ -104,9 +108,14 @@ pub fn run(plan: &Plan, keep: Option<&Path>, limit: Duration) -> Report {
 }
 
 /// The same for a plan that may be none. `Err` says why there is no report.
-pub fn run_json(plan: String, keep: Option<&Path>, limit: Duration) -> Result<Report, String> {
+pub fn run_json(
+    plan: String,
+    keep: Option<&Path>,
+    limit: Duration,
+    until_ms: Option<u64>,
+) -> Result<Report, String> {
     let program = std::env::current_exe().map_err(|error| format!("no program: {error}"))?;
-    run_program(&Program::at(program), plan, keep, limit)
+    run_program(&Program { until_ms, ..Program::at(program) }, plan, keep, limit)
 }
 
 /// A simulator, and what it is started with.
@@ -114,11 +123,13 @@ pub struct Program {
     pub path: PathBuf,
     pub variables: Vec<(&'static str, String)>,
     pub memory_kib_max: Option<u64>,
+    /// The simulated time at which its runs are given up.
+    pub until_ms: Option<u64>,
 }
 
 impl Program {
     pub fn at(path: PathBuf) -> Program {
-        Program { path, variables: vec![], memory_kib_max: None }
+        Program { path, variables: vec![], memory_kib_max: None, until_ms: None }
     }
 
     pub fn command(&self) -> Command {
@@ -146,6 +157,9 @@ pub fn run_program(
     command.args(["one", "--plan", "-"]).stdin(Stdio::piped()).stdout(Stdio::piped());
     if let Some(dir) = keep {
         command.arg("--keep").arg(dir);
+    }
+    if let Some(until_ms) = program.until_ms {
+        command.arg("--until-ms").arg(until_ms.to_string());
     }
     let mut child = command.spawn().map_err(|error| format!("no process: {error}"))?;
     let begun = Instant::now();

@@ -1,5 +1,6 @@
 //! Shrinks a failing plan, each candidate in a process of its own.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,6 +18,9 @@ use crate::shrink::{self, Oracle};
 
 /// Between two lines of progress.
 const LINE_EVERY: Duration = Duration::from_secs(10);
+
+/// A smaller plan may fail so much later than the plan that it replaces, in simulated time.
+const LATER_MS_MAX: u64 = 5000;
 
 #[derive(Args)]
 pub struct Arguments {
@@ -45,6 +49,7 @@ pub fn shrink(arguments: &Arguments) -> i32 {
     let mut court = RunningOracle {
         sign: signature_of(failure),
         limit: Duration::from_secs(2) + Duration::from_millis(before.cpu_ms) * 2,
+        failed_ms: before.simulated_ms,
         until: begun + Duration::from_secs_f64(arguments.minutes * 60.0),
         jobs: arguments.jobs,
         runs: AtomicUsize::new(0),
@@ -104,6 +109,8 @@ struct RunningOracle {
     sign: String,
     /// CPU time for one run.
     limit: Duration,
+    /// When the present plan fails. Most candidates pass, and need not run to their end for that.
+    failed_ms: u64,
     until: Instant,
     jobs: u64,
     runs: AtomicUsize,
@@ -115,16 +122,19 @@ struct RunningOracle {
 }
 
 impl RunningOracle {
-    fn fails(&self, plan: &Value) -> bool {
+    /// When the plan fails in the wanted way, if it does.
+    fn failed_ms_of(&self, plan: &Value) -> Option<u64> {
         // What is no plan needs no process to say so.
         if !serde_json::from_value::<Plan>(plan.clone()).is_ok_and(|plan| plan.has_roles()) {
-            return false;
+            return None;
         }
+
         self.runs.fetch_add(1, Ordering::Relaxed);
-        let report = process::run_json(plan.to_string(), None, self.limit);
-        report.is_ok_and(|report| {
-            report.failure.is_some_and(|failure| signature_of(&failure) == self.sign)
-        })
+        let until_ms = self.failed_ms + LATER_MS_MAX;
+        let report = process::run_json(plan.to_string(), None, self.limit, Some(until_ms)).ok()?;
+
+        let failure = report.failure?;
+        (signature_of(&failure) == self.sign).then_some(report.simulated_ms)
     }
 }
 
@@ -135,17 +145,17 @@ impl Oracle for RunningOracle {
         count: usize,
         candidate: &(dyn Fn(usize) -> Value + Sync),
     ) -> Option<usize> {
-        let (next, found) = (AtomicUsize::new(0), Mutex::new(None::<usize>));
+        let next = AtomicUsize::new(0);
+        let found = Mutex::new(BTreeMap::<usize, u64>::new());
         let look = || {
             while !self.is_over() {
                 let index = next.fetch_add(1, Ordering::Relaxed);
-                let is_late = found.lock().expect("nobody panics with it").is_some();
+                let is_late = !found.lock().expect("nobody panics with it").is_empty();
                 if index >= count || is_late {
                     return;
                 }
-                if self.fails(&candidate(index)) {
-                    let mut found = found.lock().expect("nobody panics with it");
-                    *found = Some(found.map_or(index, |found| found.min(index)));
+                if let Some(failed_ms) = self.failed_ms_of(&candidate(index)) {
+                    found.lock().expect("nobody panics with it").insert(index, failed_ms);
                 }
             }
         };
@@ -154,7 +164,11 @@ impl Oracle for RunningOracle {
                 scope.spawn(look);
             }
         });
-        found.into_inner().expect("nobody panicked with it")
+
+        let (index, failed_ms) =
+            found.into_inner().expect("nobody panicked with it").pop_first()?;
+        self.failed_ms = failed_ms;
+        Some(index)
     }
 
     fn is_over(&self) -> bool {

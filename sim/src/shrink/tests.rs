@@ -157,3 +157,15 @@ fn when_time_is_over_the_best_so_far_is_the_answer() {
     assert_eq!(asked.runs, 12);
     assert!(pair(&small) && events(&small) < events(&plan()));
 }
+
+#[test]
+fn a_needless_feature_goes_before_a_long_list_is_searched() {
+    let mut large = plan();
+    large["streams"] = json!({ "members": [1, 2, 3] });
+    let needs_all_faults = |plan: &Value| ids(plan, "faults", "at_ms").len() == 100;
+
+    let mut asked = Asked { fails: needs_all_faults, runs: 0, runs_max: 10 };
+    let small = shrink(large, u64::MAX, &[], &mut asked);
+
+    assert_eq!(events(&small), 100);
+}

@@ -20,6 +20,10 @@ impl Pattern {
         self.0.iter().rev().find(|name| *name != EVERY).map_or("", |name| name)
     }
 
+    pub fn is_top_level(&self) -> bool {
+        self.0.len() == 1
+    }
+
     pub fn names(&self, name: &str) -> bool {
         self.0.iter().any(|part| part == name)
     }

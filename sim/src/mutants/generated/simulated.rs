@@ -49,7 +49,7 @@ fn judge_with(plan: &Plan, pool: &Pool, program: &Path, runs: &Path) -> Result<b
     let json = serde_json::to_string(plan).expect("a plan is plain data");
     let run = |variable, limit| {
         let (path, memory_kib_max) = (program.to_owned(), Some(MEMORY_KIB_MAX));
-        let program = Program { path, variables: vec![variable], memory_kib_max };
+        let program = Program { path, variables: vec![variable], memory_kib_max, until_ms: None };
         process::run_program(&program, json.clone(), None, limit)
     };
     let seed = plan.seed;
