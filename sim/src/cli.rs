@@ -5,8 +5,8 @@
 use clap::{Parser, Subcommand};
 
 use crate::commands::{
-    batch, canary, corpus, determinism, drill, fields, files, judge, process, replay, run, shrink,
-    stories,
+    batch, canary, corpus, determinism, drill, fields, files, judge, night, process, replay, run,
+    shrink, stories,
 };
 use crate::invariants::Invariant;
 use crate::plan::fault::Class;
@@ -23,6 +23,8 @@ struct Cli {
 enum Verb {
     /// Run seeds, each in a process of its own
     Run(run::Arguments),
+    /// Run new seeds for hours, and keep one shrunk plan for each kind of failure
+    Night(night::Arguments),
     /// Run one seed here, and tell all about it
     Replay(replay::Arguments),
     /// Print the plans of seeds, one line of JSON each, for `replay --plan`
@@ -61,6 +63,7 @@ enum Verb {
 pub fn main() -> i32 {
     match Cli::parse().command {
         Verb::Run(arguments) => run::run(&arguments),
+        Verb::Night(arguments) => night::run(&arguments),
         Verb::Replay(arguments) => replay::replay(&arguments),
         Verb::Plans(arguments) => print_plans(&arguments),
         Verb::Shrink(arguments) => shrink::shrink(&arguments),

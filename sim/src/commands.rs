@@ -19,6 +19,7 @@ pub mod drill;
 pub mod fields;
 pub mod files;
 pub mod judge;
+pub mod night;
 pub mod process;
 pub mod record;
 pub mod replay;

@@ -51,7 +51,7 @@ const VACUOUS_SHARE_MAX: usize = 50;
 
 /// The allowance rounds up: rounded down, a small batch would have none, and its verdict would
 /// hang on the seeds that it drew. A batch that checked nothing at all always fails.
-fn is_overdone(vacuous: usize, runs: usize) -> bool {
+pub fn is_overdone(vacuous: usize, runs: usize) -> bool {
     let checked_nothing = vacuous > 0 && vacuous == runs;
 
     checked_nothing || vacuous > runs.div_ceil(VACUOUS_SHARE_MAX)

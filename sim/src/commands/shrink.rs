@@ -39,39 +39,48 @@ pub fn shrink(arguments: &Arguments) -> i32 {
         Ok(plan) => plan,
         Err(error) => return super::complain(&error),
     };
-    let begun = Instant::now();
     let before = process::run(&plan, Some(&artifacts::dir_of(&plan)), process::limit_of(&plan));
-    let Some(failure) = &before.failure else {
+    if before.failure.is_none() {
         return super::complain(&format!("{}: nothing to shrink", artifacts::headline(&before)));
-    };
-    let dir = artifacts::dir_of(&plan).join("shrunk");
+    }
+
+    let time_max = Duration::from_secs_f64(arguments.minutes * 60.0);
+    shrink_failed(&plan, &before, time_max, arguments.jobs);
+    0
+}
+
+/// Prints and keeps the failure of the smallest plan. Returns the command that replays it.
+pub fn shrink_failed(plan: &Plan, before: &Report, time_max: Duration, jobs: u64) -> String {
+    let begun = Instant::now();
+    let failure = before.failure.as_ref().expect("only a failed run is shrunk");
+    let dir = artifacts::dir_of(plan).join("shrunk");
     let value = json!(plan);
     let mut court = RunningOracle {
         sign: signature_of(failure),
         limit: Duration::from_secs(2) + Duration::from_millis(before.cpu_ms) * 2,
         failed_ms: before.simulated_ms,
-        until: begun + Duration::from_secs_f64(arguments.minutes * 60.0),
-        jobs: arguments.jobs,
+        until: begun + time_max,
+        jobs,
         runs: AtomicUsize::new(0),
         begun,
         last_line: begun,
         events: shrink::events(&value),
         file: dir.join(artifacts::PLAN_FILE),
     };
-    eprintln!("{}\n  {}", artifacts::headline(&before), court.sign);
+    eprintln!("{}\n  {}", artifacts::headline(before), court.sign);
     let defaults =
         [("link", json!(Link::default())), ("nodes/*/latency", json!(DiskLatency::default()))];
     let small = shrink::shrink(value.clone(), before.simulated_ms, &defaults, &mut court);
     if Instant::now() >= court.until {
-        eprintln!("the time is up, and the plan may become smaller: see --minutes");
+        eprintln!("the time is up, and the plan may become smaller: see `shrink --minutes`");
     }
     let runs = court.runs.into_inner();
     let plan: Plan = serde_json::from_value(small.clone()).expect("it has been run");
     let after = process::run(&plan, Some(&dir), process::limit_of(&plan));
     let command = artifacts::replay_command(&plan, &dir.join(artifacts::PLAN_FILE));
-    eprintln!("{}", figures([&value, &small], [&before, &after], runs, begun.elapsed()));
+    eprintln!("{}", figures([&value, &small], [before, &after], runs, begun.elapsed()));
     println!("{}", artifacts::failure_text(&after, &command, &dir));
-    0
+    command
 }
 
 fn figures(plans: [&Value; 2], reports: [&Report; 2], runs: usize, took: Duration) -> String {
@@ -91,7 +100,7 @@ fn figures(plans: [&Value; 2], reports: [&Report; 2], runs: usize, took: Duratio
 
 /// What two failures have in common that are the same: the invariant, and of liveness who waited in
 /// vain; or the place of the panic; or the words but for their numbers.
-fn signature_of(failure: &Failure) -> String {
+pub fn signature_of(failure: &Failure) -> String {
     let first = failure.evidence.lines().next().unwrap_or_default();
     let words = first.split(|c: char| c.is_ascii_digit()).filter(|word| !word.is_empty());
     let words = words.collect::<Vec<_>>().join("#");
