@@ -2,14 +2,16 @@
 //!
 //! Random runs find what happens often. Here nothing is left to chance: within the limits of a scope, every
 //! order of messages, timeouts, syncs and power losses is tried. `search` does the walking, `network` and
-//! `steps` keep the number of states and their cost low, and the other files are worlds.
+//! `steps` keep the number of states and their cost low, and most other files are worlds.
+//! `walk` takes random paths through the same worlds, in scopes that no search could finish.
 //!
 //! Start at `search`, then read `elections`, a small world. The search needs no scheduler and no
-//! simulated disk, and shares only `sim/invariants` with the random runs.
+//! simulated disk, and shares only `sim/invariants` and the random numbers with the random runs.
 
 #![cfg(madsim)]
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -20,7 +22,7 @@ use self::groups::Group;
 use self::queue::Queue;
 use self::quorum::Quorum;
 use self::replicas::Partition;
-use self::search::{Limits, Outcome, World, search};
+use self::search::{Limits, Outcome, Violation, World, search};
 use self::store::TieredLog;
 use self::transactions::Cluster;
 use crate as explore;
@@ -78,6 +80,8 @@ mod search;
 mod steps;
 mod store;
 mod transactions;
+mod walk;
+mod walk_command;
 
 #[derive(Args)]
 pub struct Arguments {
@@ -87,6 +91,12 @@ pub struct Arguments {
     /// States that fit into memory, about 60 bytes each
     #[arg(long, default_value_t = 200_000_000)]
     states_max: usize,
+    /// Take so many random walks in each scope instead of the search; their usual scopes are larger
+    #[arg(long, conflicts_with_all = ["minutes", "states_max", "elections"])]
+    walks: Option<NonZeroU32>,
+    /// The seed of the first walk
+    #[arg(long, default_value_t = 1, requires = "walks", value_parser = clap::value_parser!(u64).range(..u64::MAX / 2))]
+    seed: u64,
     /// Only this scope of the quorum, such as `epochs=2,timeouts=3,writes=1`
     #[arg(long)]
     quorum: Option<quorum::Scope>,
@@ -163,6 +173,13 @@ type Task = (String, usize, Box<dyn Fn(Limits) -> Outcome>);
 pub fn run(arguments: &Arguments) -> i32 {
     // The search reports panics itself.
     std::panic::set_hook(Box::new(|_| {}));
+    if let Some(walks) = arguments.walks {
+        return walk_command::run(
+            arguments,
+            arguments.seed..arguments.seed + u64::from(walks.get()),
+        );
+    }
+
     let ends_at = Instant::now() + Duration::from_secs(arguments.minutes * 60);
     let tasks = tasks(arguments);
     let count = tasks.len();
@@ -173,13 +190,17 @@ pub fn run(arguments: &Arguments) -> i32 {
         let outcome = explore(Limits { states_max: arguments.states_max, states_min, time_max });
         println!("{name}: {}", describe(&outcome, begun.elapsed()));
         if let Some(violation) = outcome.violation {
-            println!("\n  {}\n\nafter", violation.why);
-            violation.path.iter().for_each(|event| println!("  {event}"));
-            println!("\ncargo sim explore {name}");
+            print_violation(&violation, &name);
             return Kind::Safety as i32;
         }
     }
     0
+}
+
+fn print_violation(violation: &Violation, arguments: &str) {
+    println!("\n  {}\n\nafter", violation.why);
+    violation.path.iter().for_each(|event| println!("  {event}"));
+    println!("\ncargo sim explore {arguments}");
 }
 
 fn tasks(arguments: &Arguments) -> Vec<Task> {

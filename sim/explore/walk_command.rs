@@ -1,0 +1,95 @@
+//! `cargo sim explore --walks N`: the scopes of the random walks, and their report.
+
+use std::fmt::Display;
+use std::ops::Range;
+use std::str::FromStr;
+use std::time::Instant;
+
+use super::Arguments;
+use super::groups::Group;
+use super::queue::Queue;
+use super::quorum::Quorum;
+use super::replicas::Partition;
+use super::search::World;
+use super::store::TieredLog;
+use super::transactions::Cluster;
+use super::walk::{Walks, walk_all};
+use crate::invariants::Kind;
+
+const QUORUM: &[&str] = &[
+    "epochs=7,timeouts=7,writes=5,overtaking=1",
+    "epochs=7,timeouts=7,writes=3,voter_changes=3,overtaking=1",
+];
+const REPLICAS: &[&str] = &[
+    "writes=6,crashes=4,restarts=2,fencings=3,lags=3,terms=2,overtaking=1,isr_min=2",
+    "brokers=2,writes=6,crashes=3,fencings=3,lags=3,overtaking=1,narrow=1,isr_min=1",
+];
+const GROUPS: &[&str] =
+    &["classic=2,consumers=2,leaves=3,timeouts=3,losses=3,commits=3,failovers=3"];
+const QUEUE: &[&str] =
+    &["records=5,releases=3,rejects=2,timeouts=3,failovers=3,compactions=1,prunings=3"];
+const TRANSACTIONS: &[&str] =
+    &["version=2,producers=3,transactions=4,repeats=4,aborts=2,timeouts=3,failovers=3"];
+const STORE: &[&str] =
+    &["writes=7,elections=3,losses=1,put_backs=1,trims=2,failures=2,merges=2,days=2"];
+
+struct Task {
+    /// The arguments that choose its scope.
+    name: String,
+    is_chosen: bool,
+    walk: Box<dyn Fn(Range<u64>) -> Walks>,
+}
+
+pub fn run(arguments: &Arguments, seeds: Range<u64>) -> i32 {
+    for Task { name, walk, .. } in tasks(arguments) {
+        let begun = Instant::now();
+        let Walks { count, steps, counts_max, violation } = walk(seeds.clone());
+
+        let seconds = begun.elapsed().as_secs_f64();
+        let counts: String =
+            counts_max.iter().map(|(what, max)| format!("; {what} up to {max}")).collect();
+        println!("{name}: {count} walks of {steps} steps in all, in {seconds:.1} s{counts}");
+
+        if let Some(violation) = violation {
+            let seed = seeds.start + count - 1;
+            super::print_violation(&violation, &format!("{name} --walks 1 --seed {seed}"));
+            return Kind::Safety as i32;
+        }
+    }
+    0
+}
+
+/// The chosen scopes, or else the usual ones.
+fn tasks(arguments: &Arguments) -> Vec<Task> {
+    let worlds = [
+        tasks_of("--transactions", arguments.transactions, TRANSACTIONS, Cluster::new),
+        tasks_of("--store", arguments.store, STORE, TieredLog::new),
+        tasks_of("--groups", arguments.groups, GROUPS, Group::new),
+        tasks_of("--queue", arguments.queue, QUEUE, Queue::new),
+        tasks_of("--quorum", arguments.quorum, QUORUM, Quorum::new),
+        tasks_of("--replicas", arguments.replicas, REPLICAS, Partition::new),
+    ];
+
+    let mut tasks: Vec<Task> = worlds.into_iter().flatten().collect();
+    if tasks.iter().any(|task| task.is_chosen) {
+        tasks.retain(|task| task.is_chosen);
+    }
+    tasks
+}
+
+fn tasks_of<S, W>(option: &str, chosen: Option<S>, usual: &[&str], world: fn(S) -> W) -> Vec<Task>
+where
+    S: Copy + Display + FromStr<Err = String> + 'static,
+    W: World + 'static,
+{
+    let task = |scope: S| Task {
+        name: format!("{option} {scope}"),
+        is_chosen: chosen.is_some(),
+        walk: Box::new(move |seeds| walk_all(|| world(scope), seeds)),
+    };
+
+    match chosen {
+        Some(scope) => vec![task(scope)],
+        None => usual.iter().map(|scope| task(scope.parse().expect("it is a scope"))).collect(),
+    }
+}
