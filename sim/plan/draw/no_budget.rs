@@ -34,7 +34,7 @@ const CALM_MS: u64 = 4000;
 const BURST_EVERY_MS: u64 = 400;
 
 /// Short times, so that much happens in a short run.
-const OPTIONS: [(&str, &[&str]); 13] = [
+const OPTIONS: [(&str, &[&str]); 14] = [
     ("default.replication.factor", &["1", "2", "2", "2", "3", "3"]),
     ("broker.session.timeout.ms", &["2000"]),
     ("broker.heartbeat.interval.ms", &["500"]),
@@ -42,7 +42,8 @@ const OPTIONS: [(&str, &[&str]); 13] = [
     ("metadata.max.idle.interval.ms", &["0"]),
     ("log.scrub.interval.ms", &["0", "1000", "1000", "4000"]),
     ("log.retention.check.interval.ms", &["500"]),
-    ("log.flush.offset.checkpoint.interval.ms", &["500", "500", "5000"]),
+    ("log.flush.offset.checkpoint.interval.ms", &["500", "500", "5000", "60000"]),
+    ("replica.high.watermark.checkpoint.interval.ms", &["500", "5000"]),
     ("log.segment.delete.delay.ms", &["0", "1000"]),
     ("log.roll.ms", &["1000", "3000"]),
     ("log.cleaner.enable", &["true"]),
