@@ -1,6 +1,6 @@
 # Three nodes, for Kubernetes 1.28 or newer. Set the image, the size of the volumes, and a cluster id of your own
 # (ottla storage random-uuid). Clients use ottla:9092. Nobody has to log in.
-# The Helm chart adds racks, outside clients and security: see docs/kubernetes.md.
+# The Helm chart adds racks, outside clients, security and the schema registry: see docs/kubernetes.md.
 apiVersion: v1
 kind: Service
 metadata:
@@ -113,7 +113,23 @@ spec:
           lifecycle:
             preStop:
               exec:
-                command: [sh, -c, "ottla cluster can-stop $OTTLA_NODE_ID --wait 5min --ignore-unreplicated"]
+                command:
+                  - sh
+                  - -c
+                  - |
+                    ottla cluster can-stop $OTTLA_NODE_ID --wait=5min --ignore-unreplicated &
+                    # If DNS works but lacks the Service, the whole cluster is being removed, and no wait helps.
+                    misses=0
+                    while kill -0 $! 2>/dev/null; do
+                      if ! getent hosts $DOMAIN && getent hosts kubernetes.default.svc; then
+                        misses=$((misses + 1))
+                      else
+                        misses=0
+                      fi >/dev/null
+                      if [ $misses = 3 ]; then kill $!; exit 0; fi
+                      sleep 1
+                    done
+                    wait $!
           resources:
             requests: { cpu: "1", memory: 1Gi }
           securityContext:

@@ -13,6 +13,7 @@ from commands import get
 from pods import Pods, address, of_kind
 
 PAGE = (brokers.ROOT / "docs/kubernetes.md").read_text()
+NO_ANSWER = 5
 
 
 def blocks(language):
@@ -86,6 +87,21 @@ def test_a_restarted_pod_is_not_ready_before_it_has_caught_up(new_pods):
     ottla(pods, "config unset --broker 2 follower.replication.throttled.rate")
     pods.wait_until_ready(2)
     wait_until(lambda: isr_sizes(pods) == {3})
+
+
+@pytest.mark.parametrize("source", ["chart", "manifests"])
+def test_the_hook_gives_up_only_if_dns_works_and_lacks_the_service(new_pods, source):
+    pods = new_pods(helm.render({}) if source == "chart" else plain_manifests(3))
+    pods.write_files(0)
+    *shell, script = pods.container["lifecycle"]["preStop"]["exec"]["command"]
+
+    def run_hook(known_names, wait, code):
+        (pods.home(0) / "hosts").write_text(f"{address(0)} localhost {known_names}\n")
+        pods.execute(0, *shell, re.sub(r"--wait=\S+", f"--wait={wait} --timeout=1s", script), code=code)
+
+    run_hook("kubernetes.default.svc", "1h", code=0)
+    run_hook("kubernetes.default.svc ottla-nodes.shop.svc", "5s", code=NO_ANSWER)
+    run_hook("", "5s", code=NO_ANSWER)
 
 
 def test_the_values_of_the_manual_make_a_secure_cluster_with_racks_and_outside_clients(new_pods, tmp_path):

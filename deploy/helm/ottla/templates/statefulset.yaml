@@ -109,7 +109,23 @@ spec:
           lifecycle:
             preStop:
               exec:
-                command: [sh, -c, "ottla cluster can-stop $OTTLA_NODE_ID --wait={{ int .Values.stopWaitSeconds }}s --ignore-unreplicated"]
+                command:
+                  - sh
+                  - -c
+                  - |
+                    ottla cluster can-stop $OTTLA_NODE_ID --wait={{ int .Values.stopWaitSeconds }}s --ignore-unreplicated &
+                    # If DNS works but lacks the Service, the whole cluster is being removed, and no wait helps.
+                    misses=0
+                    while kill -0 $! 2>/dev/null; do
+                      if ! getent hosts {{ include "ottla.domain" . }} && getent hosts kubernetes.default.svc; then
+                        misses=$((misses + 1))
+                      else
+                        misses=0
+                      fi >/dev/null
+                      if [ $misses = 3 ]; then kill $!; exit 0; fi
+                      sleep 1
+                    done
+                    wait $!
           resources: {{ toJson .Values.resources }}
           securityContext:
             allowPrivilegeEscalation: false
