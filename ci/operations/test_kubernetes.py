@@ -154,6 +154,12 @@ def test_one_broker_advertises_its_node_port_and_takes_options_as_yaml_has_them(
     pods.stop(0)
 
 
+def test_large_numbers_stay_exact_in_quotes_in_lists_and_in_flags():
+    config = {"quoted": str(2**63 - 1), "plain": 2**53 - 1, "listed": [604800000, "a"]}
+    rendered = helm.run({"config": config}, "template", "ottla", f"--set=config.flag={2**63 - 1}").stdout
+    assert {f"quoted={2**63 - 1}", f"plain={2**53 - 1}", "listed=604800000,a", f"flag={2**63 - 1}"} <= set(rendered.split())
+
+
 def test_more_brokers_get_services_and_restart_no_pod_but_an_option_does():
     def template(objects):
         return of_kind(objects, "StatefulSet")["ottla"]["spec"]["template"]
@@ -178,6 +184,9 @@ def test_more_brokers_get_services_and_restart_no_pod_but_an_option_does():
         ({"config": {"LOG_DIRS": "/tmp"}}, "the chart sets LOG_DIRS"),
         ({"config": {"num.partitions=3": ""}}, "name: value"),
         ({"config": {"num.partitions": 1, "num": {"partitions": 2}}}, "twice"),
+        ({"config": {"log.flush.interval.messages": 2**63 - 1}}, "in quotes"),
+        ({"config": {"log": {"retention.bytes": 2**53 + 1}}}, "in quotes"),
+        ({"config": {"numbers": [1, -(2**63)]}}, "in quotes"),
         ({"security": {"enabled": True}}, "tlsSecret"),
         ({"security": {"tlsSecret": "tls"}}, "security.enabled"),
         ({"external": {"enabled": True, "host": "kafka-{id}"}}, "allowPlaintext"),

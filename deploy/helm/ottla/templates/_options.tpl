@@ -1,3 +1,13 @@
+{{/* The text of .value, which belongs to the option .name. */}}
+{{- define "ottla.text" }}
+{{- /* Helm reads each number of a file as a float, which is exact only below 2^53. */}}
+{{- if and (kindIs "float64" .value) (or (ge .value 9007199254740992.0) (le .value -9007199254740992.0)) }}
+  {{- fail (printf "Helm rounds the large number of %s in config: put it in quotes" .name) }}
+{{- end }}
+{{- /* Any other way than toJson prints 604800000 as 6.048e+08. */}}
+{{- kindIs "string" .value | ternary .value (toJson .value) }}
+{{- end }}
+
 {{/* Copies the map .from to .into as texts. `--set config.num.partitions=6` makes nested maps. */}}
 {{- define "ottla.flatten" }}
 {{- range $key, $value := .from }}
@@ -7,12 +17,13 @@
   {{- else if hasKey $.into $name }}
     {{- fail (printf "config has %s twice, with dots and nested: in --set, write each of its dots as \\." $name) }}
   {{- else if kindIs "slice" $value }}
-    {{- $_ := set $.into $name (join "," $value) }}
-  {{- else if kindIs "string" $value }}
-    {{- $_ := set $.into $name $value }}
+    {{- $texts := list }}
+    {{- range without $value nil }}
+      {{- $texts = append $texts (include "ottla.text" (dict "name" $name "value" .)) }}
+    {{- end }}
+    {{- $_ := set $.into $name (join "," $texts) }}
   {{- else if not (kindIs "invalid" $value) }}
-    {{- /* Any other way prints 604800000 as 6.048e+08. */}}
-    {{- $_ := set $.into $name (toJson $value) }}
+    {{- $_ := set $.into $name (include "ottla.text" (dict "name" $name "value" $value)) }}
   {{- end }}
 {{- end }}
 {{- end }}
