@@ -9,6 +9,7 @@ import tempfile
 import threading
 import time
 import urllib.parse
+import uuid
 from pathlib import Path
 
 import brokers
@@ -227,6 +228,50 @@ def test_records_are_paged_back_sorted_by_a_field_copied_produced_again_and_dele
     page.get_by_label("Type the topic's name").fill(topic)
     press(page, "Delete up to 140 records")
     expect(main).to_contain_text("Done11 found")
+
+
+def test_the_list_shows_each_match_and_uses_the_width_of_the_window(page, cluster):
+    def record(key="", note="", header="", padding=3000):
+        value = {"id": str(uuid.uuid4()), "padding": "x" * padding, "note": note}
+        return {"key": f"{uuid.uuid4()}{key}", "value": json.dumps(value), "headers": [["by", header]]}
+
+    def search(text):
+        visit(page, cluster.nodes[1], f"topic?name={topic}&from=start&filter={urllib.parse.quote(text)}")
+
+    topic = new_topic(cluster)
+    name = "Müller (<b>)"
+    restore(cluster, topic, [record(note=name), record(key="-" * 99 + name), record(header=name), record(note=name, padding=20_000)])
+    marks = page.locator("mark")
+
+    search('"MÜLLER (<b>)"')
+    expect(marks).to_have_text([name] * 3)
+    for mark in marks.all():
+        expect(mark).to_be_in_viewport(ratio=0.99)
+    expect(page.get_by_role("row").last).to_contain_text("Open it to see the match")
+    audit(page, "matches")
+
+    search('text.contains("ller")')
+    expect(marks).to_have_text(["ller"])
+    search('value.note.startsWith("M") && key != "value.id"')
+    expect(page.get_by_role("columnheader", name="value.")).to_have_text(["value.note"])
+    expect(page.get_by_role("cell", name=name)).to_be_in_viewport()
+
+    page.set_viewport_size({"width": 2400, "height": 800})
+    assert page.get_by_role("table").bounding_box()["width"] > 2300
+
+
+@pytest.mark.parametrize(
+    ("zone", "winter", "summer"),
+    [("UTC", "12:00:00.000 UTC", "12:00:00.000 UTC"), ("America/St_Johns", "08:30:00.000 -03:30", "09:30:00.000 -02:30")],
+)
+def test_each_time_names_its_zone(browser, cluster, zone, winter, summer):
+    topic = new_topic(cluster, "-c", "retention.ms=-1")
+    restore(cluster, topic, [{"value": "noon", "timestamp_ms": ms} for ms in (1735732800000, 1751371200000)])
+
+    with browser.new_context(timezone_id=zone) as context:
+        page = context.new_page()
+        visit(page, cluster.nodes[1], f"topic?name={topic}&from=start")
+        expect(page.locator("td:first-child")).to_have_text([f"2025-01-01 {winter}", f"2025-07-01 {summer}"])
 
 
 def test_any_value_that_a_record_shows_finds_it(page, shop):

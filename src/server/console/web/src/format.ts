@@ -34,10 +34,18 @@ export function age(ms: number | null): string {
   return seconds < 172_800 ? `${Math.round(seconds / 3600)} h` : `${count(Math.round(seconds / 86_400))} d`;
 }
 
-/** In the browser's time zone. */
+/** `minutes` counts eastwards from UTC. */
+function zone(minutes: number): string {
+  if (minutes === 0) return "UTC";
+  return (minutes > 0 ? "+" : "-") + new Date(Math.abs(minutes) * 60_000).toISOString().slice(11, 16);
+}
+
+/** In the browser's time zone. Each time names its own offset, because summer time changes it. */
 export function time(ms: number): string {
-  const local = new Date(ms - new Date(ms).getTimezoneOffset() * 60_000);
-  return ms < 0 || isNaN(local.getTime()) ? NONE : local.toISOString().slice(0, -1).replace("T", " ");
+  const minutes = -new Date(ms).getTimezoneOffset();
+  const local = new Date(ms + minutes * 60_000);
+  if (ms < 0 || isNaN(local.getTime())) return NONE;
+  return `${local.toISOString().slice(0, -1).replace("T", " ")} ${zone(minutes)}`;
 }
 
 /** Shows control characters, and those that would reorder the text around them. */
@@ -86,8 +94,12 @@ function readable(text: string): string {
   );
 }
 
+export function textOf(field: Field): string {
+  return readable((field && contentOf(field).text) ?? literal(field));
+}
+
 export function oneLine(field: Field, length = 200): string {
-  const text = readable((field && contentOf(field).text) ?? literal(field));
+  const text = textOf(field);
   return visible(text.slice(0, length)) + (text.length > length ? "…" : "");
 }
 

@@ -1,8 +1,9 @@
 // The results of a search: records with the chosen columns, or counts.
 import type { VNode } from "preact";
 import type { Schemas } from "../api";
-import { count, NONE, oneLine, shownPart, size, time, visible } from "../format";
+import { count, NONE, oneLine, shownPart, size, textOf, time, visible } from "../format";
 import { compact, isCut, type Json, lookUp, parse, pathsOf, stepsOf } from "../json";
+import { excerpt, fieldsNamedBy, patternOf } from "../match";
 import { amended, currentRoute } from "../route";
 import type { Results } from "../search";
 import { type Column, Table } from "../table";
@@ -13,7 +14,7 @@ type Field = Schemas["Field"];
 
 const COUNTS_SHOWN = 200;
 const CELL_LENGTH_MAX = 48;
-const LINE_LENGTH_MAX = 300;
+const LINE_LENGTH_MAX = 400;
 
 /** A live tail shows each record many times. */
 const trees = new WeakMap<object, Json | undefined>();
@@ -26,6 +27,10 @@ function treeOf(field: Field): Json | undefined {
 
 function shortened(text: string, length: number): string {
   return text.length > length ? `${text.slice(0, length)}…` : text;
+}
+
+function marked(field: Field, pattern: RegExp | undefined, length: number): VNode | string {
+  return excerpt(field, pattern, length) ?? oneLine(field, length);
 }
 
 function fieldColumn(path: string): Column<Row> {
@@ -45,6 +50,21 @@ function fieldColumn(path: string): Column<Row> {
     return shown === NONE ? null : isNaN(Number(shown)) ? shown : Number(shown);
   };
   return [visible(path), (row) => shortened(text(row), CELL_LENGTH_MAX), "code", order];
+}
+
+/** Says where a text search has found a record whose key and value show no match. */
+function matchElsewhere(row: Row, pattern: RegExp): VNode | undefined {
+  const matches = (field: Field): boolean => field !== null && pattern.test(textOf(field));
+  const parts = [shownPart(row, "key"), shownPart(row, "value")];
+  if (parts.some(matches)) return undefined;
+
+  const header = row.headers.find(({ name, value }) => matches(name) || matches(value));
+  if (!header) return parts.some(isCut) ? <span class="badge">Open it to see the match</span> : undefined;
+  return (
+    <span class="badge">
+      {marked(header.name, pattern, CELL_LENGTH_MAX)}: {marked(header.value, pattern, CELL_LENGTH_MAX)}
+    </span>
+  );
 }
 
 export function Counts({ counts }: { counts: Results["counts"] }): VNode {
@@ -70,9 +90,15 @@ export function Found({ results, isNewestFirst }: { results: Results; isNewestFi
   const sorted = results.records.toSorted(
     (one, other) => one.timestamp_ms - other.timestamp_ms || one.offset - other.offset,
   );
+
+  const { filter = "", columns } = currentRoute().query;
+  const pattern = patternOf(filter, results.isTextSearch);
+  const words = results.isTextSearch ? pattern : undefined;
+  const paths = columns || results.isTextSearch ? pathsOf(columns) : fieldsNamedBy(filter);
   const value = (row: Row): VNode => (
     <div class="line">
-      <TransactionState record={row} /> {oneLine(shownPart(row, "value"), LINE_LENGTH_MAX)}
+      <TransactionState record={row} /> {words && matchElsewhere(row, words)}{" "}
+      {marked(shownPart(row, "value"), pattern, LINE_LENGTH_MAX)}
     </div>
   );
 
@@ -92,11 +118,11 @@ export function Found({ results, isNewestFirst }: { results: Results; isNewestFi
           ],
           [
             "Key",
-            (row) => oneLine(shownPart(row, "key"), CELL_LENGTH_MAX),
+            (row) => marked(shownPart(row, "key"), words, CELL_LENGTH_MAX),
             "code",
             (row) => shownPart(row, "key")?.text,
           ],
-          ...pathsOf(currentRoute().query.columns).map(fieldColumn),
+          ...paths.map(fieldColumn),
           ["Value", value, "wide code"],
           ["Size", (row) => size(row.value?.size ?? null), "number", (row) => row.value?.size],
         ]}

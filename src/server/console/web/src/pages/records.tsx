@@ -10,7 +10,7 @@ import { Counts, Found } from "./found";
 import { PRODUCED } from "./produce";
 import { Record } from "./record";
 
-/** A column may name a field that is further into the record than a line shows. */
+/** A column or a match may be further into the record than a line shows. */
 const COLUMN_BYTES = 16 << 10;
 
 function Controls({ topic, onRun }: { topic: string; onRun: () => void }): VNode {
@@ -166,7 +166,7 @@ export function Records({ topic }: { topic: string }): VNode {
     return () => removeEventListener(PRODUCED, again);
   }, [start, follow]);
 
-  const search = useSearch({ ...selection, field_bytes: columns && COLUMN_BYTES }, round);
+  const search = useSearch({ ...selection, field_bytes: (columns || filter) && COLUMN_BYTES }, round);
   const { results } = search;
   const { matched, type_mismatch, has_met_types } = results.totals;
   return (
