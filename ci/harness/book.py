@@ -20,6 +20,7 @@ from brokers import ROOT, TARGET
 MDBOOK = "mdbook=0.5.2"
 MERMAID = "mdbook-mermaid=0.17.0"
 DOCS: Path = ROOT / "docs"
+LINK = re.compile(r"\[(?P<text>[^\[\]]*)\]\((?P<path>[\w./-]+)\)")
 LINKED_PATH = re.compile(r"(?<=\]\()[\w./-]+(?=[#)])")
 
 
@@ -33,6 +34,11 @@ def summary() -> str:
     return LINKED_PATH.sub(lambda path: str((DOCS / path[0]).resolve().relative_to(ROOT)), text)
 
 
+def without_folder_links(page: Path) -> str:
+    """A book cannot show a folder, so a link to one becomes its text."""
+    return LINK.sub(lambda link: link["text"] if (page.parent / link["path"]).is_dir() else link[0], page.read_text())
+
+
 def collect(source: Path) -> None:
     """Copies the pages, and the files that they link."""
     contents = summary()
@@ -42,7 +48,7 @@ def collect(source: Path) -> None:
     for file in pages | set(filter(Path.is_file, linked)):
         copy = source / file.relative_to(ROOT)
         copy.parent.mkdir(parents=True, exist_ok=True)
-        shutil.copyfile(file, copy)
+        copy.write_bytes(without_folder_links(file).encode() if file in pages else file.read_bytes())
     (source / "SUMMARY.md").write_text(contents)
 
 
@@ -56,10 +62,12 @@ def build(book: Path) -> list[str]:
         collect(Path(folder) / "src")
         for name in ("book.toml", "book.css"):
             shutil.copy(DOCS / name, folder)
-        # This adds the scripts that draw the diagrams of ARCHITECTURE.md.
-        subprocess.run([mermaid, "install", folder], capture_output=True, check=True)
 
-        command = [mdbook, "build", folder, "--dest-dir", book]
+        # Mermaid draws the diagrams of ARCHITECTURE.md. Its own start script fails on the theme menu of this mdBook.
+        subprocess.run([mermaid, "install", folder], capture_output=True, check=True)
+        (Path(folder) / "mermaid-init.js").write_text("mermaid.initialize({ startOnLoad: true });\n")
+
+        command: list[str | Path] = [mdbook, "build", folder, "--dest-dir", book]
         done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
     if done.returncode != 0:
