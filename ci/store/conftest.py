@@ -130,6 +130,11 @@ def wait_until_offloaded(node, topic):
     wait_until(lambda: (end := listed(node, topic, LATEST)) and listed(node, topic, EARLIEST_LOCAL) == end)
 
 
+def wait_until_healthy(target):
+    """Unlike `health --wait`, this also waits for the end of trouble with the store."""
+    wait_until(lambda: ottla(target, "cluster", "health", code=None).returncode == 0)
+
+
 def leader(cluster, topic):
     return partitions(next(it for it in cluster.nodes.values() if it.runs()), topic)[0]["leader_id"]
 

@@ -10,7 +10,19 @@ from clusters import wait_until
 from commands import flags, metric, ottla, ottla_json, rows
 from confluent_kafka import Producer
 
-from .conftest import BACKUP, REMOTE, TIERED, URL, consumed, create, lines, next_point, source, wait_until_offloaded
+from .conftest import (
+    BACKUP,
+    REMOTE,
+    TIERED,
+    URL,
+    consumed,
+    create,
+    lines,
+    next_point,
+    source,
+    wait_until_healthy,
+    wait_until_offloaded,
+)
 from .test_mistakes import SWEEPS, offload, segments, wait_for_problem, wait_for_sweeps
 
 MERGE = "object.store.merge.segments"
@@ -167,7 +179,7 @@ def test_a_lost_page_damages_only_its_points_and_nothing_is_deleted(new, folder,
         (tmp_path / "page").rename(page)
     else:
         assert len(rows(None, "backup", "repair", *source(folder))) == 1
-    ottla(node, "cluster", "health", "--wait", "60s")
+    wait_until_healthy(node)
     assert restored(node, folder, points[1]) == "1\n"
 
 

@@ -18,6 +18,7 @@ from .conftest import (
     listed,
     next_point,
     source,
+    wait_until_healthy,
     wait_until_offloaded,
 )
 
@@ -88,7 +89,7 @@ def test_a_store_that_has_gone_back_loses_nothing_until_the_gap_is_trimmed(new, 
     assert ottla(node, "consume", "t", "-e", "--timeout", "3s", code=5).stdout == "a\n"
 
     ottla(node, "topic", "trim", "t:0", "--before", 2, "--yes")
-    ottla(node, "cluster", "health", "--wait", "60s")
+    wait_until_healthy(node)
     assert consumed(node, "t") == "c\n"
 
 
@@ -176,7 +177,7 @@ def test_a_command_rebuilds_the_manifest_and_the_catalog(new, folder, root):
     assert len(rows(None, "backup", "repair", *source(folder))) == 2
     next_point(folder)
     ottla(None, "backup", "verify", *source(folder))
-    ottla(node, "cluster", "health", "--wait", "60s")
+    wait_until_healthy(node)
     assert consumed(node, "t") == "a\nb\n"
 
 
@@ -287,7 +288,7 @@ def test_health_fails_with_a_wrong_store_and_without_one(new, folder):
 
     node.stop()
     node.settings |= folder
-    ottla(node.start(), "cluster", "health", "--wait", "60s")
+    wait_until_healthy(node.start())
     assert consumed(node, "t") == "a\n"
 
 
@@ -319,7 +320,7 @@ def test_records_that_an_old_disk_took_under_a_used_epoch_are_neither_dropped_no
     assert consumed(node, "cut") == "a\nb\nc\n"
 
     node.stop()
-    ottla(node.start(), "cluster", "health", "--wait", "60s")
+    wait_until_healthy(node.start())
     ottla(node, "config", "unset", "--all-brokers", "object.store.compare.records")
 
 
@@ -409,7 +410,7 @@ def test_a_store_is_moved_and_its_old_points_are_deleted(new, folder, root, tmp_
 
     ottla(None, "backup", "delete", *source(moved), "--before", kept["time_ms"], "--yes")
     assert rows(None, "backup", "list", "-n", 1000, *source(moved))[-1] == kept
-    ottla(node, "cluster", "health", "--wait", "60s")
+    wait_until_healthy(node)
 
 
 def test_a_lower_retention_frees_the_disk_while_the_store_is_away(new, folder, root, tmp_path):
@@ -423,4 +424,4 @@ def test_a_lower_retention_frees_the_disk_while_the_store_is_away(new, folder, r
     put_back(tmp_path / "away", root)
     node.start()
     wait_until(lambda: "they count as expired" in node.log.read_text())
-    ottla(node, "cluster", "health", "--wait", "60s")
+    wait_until_healthy(node)

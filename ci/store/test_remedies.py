@@ -12,7 +12,17 @@ from clusters import wait_until
 from commands import flags, metric, ottla, ottla_json, rows
 from confluent_kafka import Producer
 
-from .conftest import BACKUP, TIERED, URL, consumed, create, next_point, source, wait_until_offloaded
+from .conftest import (
+    BACKUP,
+    TIERED,
+    URL,
+    consumed,
+    create,
+    next_point,
+    source,
+    wait_until_healthy,
+    wait_until_offloaded,
+)
 from .test_deployments import configure
 from .test_mistakes import SWEEPS, offload, put_back, segments, wait_for_problem, wait_for_sweeps, with_tiers
 from .test_trouble import refusal
@@ -23,10 +33,6 @@ ON_REQUEST = BACKUP | {"backup.interval.ms": 3_600_000}
 @pytest.fixture
 def root(tmp_path):
     return tmp_path / "store"
-
-
-def wait_until_healthy(target):
-    wait_until(lambda: ottla(target, "cluster", "health", code=None).returncode == 0)
 
 
 def wait_for_line(node, text):

@@ -11,7 +11,18 @@ import s3_server
 from clusters import wait_until
 from commands import ottla, rows
 
-from .conftest import BACKUP, EARLIEST, TIERED, consumed, create, listed, next_point, source, wait_until_offloaded
+from .conftest import (
+    BACKUP,
+    EARLIEST,
+    TIERED,
+    consumed,
+    create,
+    listed,
+    next_point,
+    source,
+    wait_until_healthy,
+    wait_until_offloaded,
+)
 
 MEGABYTE = ("x" * 999 + "\n") * 1000
 
@@ -104,7 +115,7 @@ def test_a_full_store_is_read_and_freed(new, proxy, bucket, remedy):
             last = next_point(bucket)
         ottla(None, "backup", "delete", *source(proxy.options), "--before", last["time_ms"], "--yes")
 
-    ottla(node, "cluster", "health", "--wait", "60s")
+    wait_until_healthy(node)
     assert (sum(proxy.sizes.values()) < len(MEGABYTE)) == (remedy != "enlarge the store")
 
 

@@ -9,7 +9,19 @@ from commands import flags, metric, ottla, ottla_json, rows
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from .conftest import BACKUP, TIERED, URL, consumed, create, leader, lines, next_point, source, wait_until_offloaded
+from .conftest import (
+    BACKUP,
+    TIERED,
+    URL,
+    consumed,
+    create,
+    leader,
+    lines,
+    next_point,
+    source,
+    wait_until_healthy,
+    wait_until_offloaded,
+)
 from .test_deployments import configure
 
 
@@ -165,7 +177,7 @@ def test_a_complete_point_that_is_asked_for_after_a_failed_last_one_has_all_reco
 
     shutil.rmtree(tmp_path / "store", ignore_errors=True)
     (tmp_path / "away").rename(tmp_path / "store")
-    ottla(old.start(), "cluster", "health", "--wait", "60s")
+    wait_until_healthy(old.start())
     ottla(old, "backup", "now")
     old.kill()
     node = new({})

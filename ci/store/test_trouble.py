@@ -23,6 +23,7 @@ from .conftest import (
     leader,
     next_point,
     source,
+    wait_until_healthy,
     wait_until_offloaded,
 )
 
@@ -96,7 +97,7 @@ def test_writes_local_reads_elections_and_starts_go_on_while_the_store_hangs(new
         wait_until(lambda: "backup_behind" in ottla(cluster, "cluster", "health", code=None).stdout, 120)
     finally:
         s3.process.send_signal(signal.SIGCONT)
-    ottla(cluster, "cluster", "health", "--wait", "60s")
+    wait_until_healthy(cluster)
     assert consumed(cluster, "t") == "remote\nlocal\n"
 
 

@@ -6,7 +6,19 @@ import pytest
 from clusters import wait_until
 from commands import flags, metric, ottla, ottla_json, rows
 
-from .conftest import BACKUP, LATEST_TIERED, REMOTE, TIERED, URL, consumed, create, listed, source, wait_until_offloaded
+from .conftest import (
+    BACKUP,
+    LATEST_TIERED,
+    REMOTE,
+    TIERED,
+    URL,
+    consumed,
+    create,
+    listed,
+    source,
+    wait_until_healthy,
+    wait_until_offloaded,
+)
 
 ON_REQUEST = BACKUP | {"backup.interval.ms": 3_600_000, "object.store.sweep.interval.ms": 3_600_000}
 
@@ -44,7 +56,7 @@ def test_the_last_intact_point_stays_behind_a_damaged_one(new, folder, tmp_path)
     assert max(complete) >= intact
 
     ottla(None, "backup", "delete", *source(folder), "--all", "--yes")
-    ottla(node, "cluster", "health", "--wait", "60s")
+    wait_until_healthy(node)
 
 
 @pytest.fixture
@@ -96,7 +108,7 @@ def test_a_trim_ends_the_copying_of_a_corrupt_old_prefix(restored, tmp_path):
 
     ottla(restored, "topic", "trim", "t", "--before", 1, "--yes")
     wait_until(lambda: metric(restored, "ottla_restore_uncopied_bytes") == 0)
-    ottla(restored, "cluster", "health", "--wait", "60s")
+    wait_until_healthy(restored)
     assert consumed(restored, "t") == "b\n"
 
 
