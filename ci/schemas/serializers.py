@@ -8,6 +8,7 @@ Go, Node.js and Java are programs that respond to a line of JSON with another. A
 
 import base64
 import json
+import os
 import subprocess
 import tempfile
 from collections.abc import Iterator
@@ -27,6 +28,8 @@ from google.protobuf import descriptor_pb2, descriptor_pool, json_format, messag
 from .samples import Sample
 
 HERE = Path(__file__).parent
+# Confluent's client needs a newer Go than many machines have. `go` fetches this one as a module.
+GO_TOOLCHAIN = "go1.27.3"
 
 
 @dataclass(frozen=True)
@@ -91,7 +94,8 @@ class Program:
 def go_command(folder: str = "go") -> list[str]:
     """Unoptimized, because the first build compiles Go's own library, too."""
     program = TARGET / f"ci/schema-serializer-{folder}"
-    subprocess.run(["go", "build", "-gcflags=all=-N -l -dwarf=false", "-o", program, "."], cwd=HERE / folder, check=True)
+    command = ["go", "build", "-gcflags=all=-N -l -dwarf=false", "-o", str(program), "."]
+    subprocess.run(command, cwd=HERE / folder, env=os.environ | {"GOTOOLCHAIN": GO_TOOLCHAIN}, check=True)
     return [str(program)]
 
 
