@@ -2,6 +2,7 @@
 
 Figures that are compared take short turns, and are medians of the node's CPU time. OTTLA=BINARY ci/python ci/bench/schemas.py
 With the argument `batches` it only validates batches of 1 MB, and exits with 1 if one costs more than its target.
+With `registry` it measures all the rest, which the last release can run, too.
 """
 
 import http.client
@@ -242,10 +243,11 @@ def measure_batches(node: Node) -> None:
 
 def main() -> None:
     groups: list[list[Callable[[Node], None]]] = [[measure_look_up, measure_validation, measure_search], [measure_start], [measure_batches]]
-    if sys.argv[1:] not in ([], ["batches"]):
+    chosen = {"": groups, "registry": groups[:-1], "batches": groups[-1:]}.get(" ".join(sys.argv[1:]))
+    if chosen is None:
         sys.exit(__doc__)
 
-    for measures in groups[-1:] if sys.argv[1:] else groups:
+    for measures in chosen:
         with tempfile.TemporaryDirectory() as directory:
             node = Node(Path(directory))
             try:
