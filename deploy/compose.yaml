@@ -1,5 +1,6 @@
 # Three nodes for development: docker compose -f deploy/compose.yaml up --build
 # Clients on the host use localhost:19092, and those in this network ottla-1:9092. Nobody has to log in.
+# The schema registry is at http://localhost:18081, and in this network at http://ottla-1:8081.
 name: ottla
 
 x-node: &node
@@ -18,6 +19,7 @@ x-options: &options
   OTTLA_INTER_BROKER_LISTENER_NAME: NETWORK
   OTTLA_CONTROLLER_LISTENER_NAMES: CONTROLLER
   OTTLA_CONTROLLER_QUORUM_VOTERS: 1@ottla-1:9093,2@ottla-2:9093,3@ottla-3:9093
+  OTTLA_SCHEMA_REGISTRY_LISTENER: 0.0.0.0:8081
   OTTLA_DEFAULT_REPLICATION_FACTOR: "3"
   OTTLA_OFFSETS_TOPIC_REPLICATION_FACTOR: "3"
   OTTLA_TRANSACTION_STATE_LOG_REPLICATION_FACTOR: "3"
@@ -34,7 +36,7 @@ services:
       <<: *options
       OTTLA_NODE_ID: "1"
       OTTLA_ADVERTISED_LISTENERS: NETWORK://ottla-1:9092,HOST://localhost:19092
-    ports: ["127.0.0.1:19092:9094", "127.0.0.1:18092:8092"]
+    ports: ["127.0.0.1:19092:9094", "127.0.0.1:18092:8092", "127.0.0.1:18081:8081"]
     volumes: ["data-1:/var/lib/ottla"]
   ottla-2:
     <<: *node
@@ -42,7 +44,7 @@ services:
       <<: *options
       OTTLA_NODE_ID: "2"
       OTTLA_ADVERTISED_LISTENERS: NETWORK://ottla-2:9092,HOST://localhost:29092
-    ports: ["127.0.0.1:29092:9094", "127.0.0.1:28092:8092"]
+    ports: ["127.0.0.1:29092:9094", "127.0.0.1:28092:8092", "127.0.0.1:28081:8081"]
     volumes: ["data-2:/var/lib/ottla"]
   ottla-3:
     <<: *node
@@ -50,7 +52,7 @@ services:
       <<: *options
       OTTLA_NODE_ID: "3"
       OTTLA_ADVERTISED_LISTENERS: NETWORK://ottla-3:9092,HOST://localhost:39092
-    ports: ["127.0.0.1:39092:9094", "127.0.0.1:38092:8092"]
+    ports: ["127.0.0.1:39092:9094", "127.0.0.1:38092:8092", "127.0.0.1:38081:8081"]
     volumes: ["data-3:/var/lib/ottla"]
 
 volumes:

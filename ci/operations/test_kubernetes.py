@@ -3,6 +3,7 @@
 import json
 import re
 import subprocess
+import tomllib
 
 import brokers
 import helm
@@ -154,6 +155,23 @@ def test_one_broker_advertises_its_node_port_and_takes_options_as_yaml_has_them(
     pods.stop(0)
 
 
+def test_the_registry_answers_to_the_name_of_the_service_and_to_those_of_config(new_pods):
+    config = {"console.hosts": "kafka-0.example.com"}
+    pods = new_pods(helm.render({"brokers": 1, "controllers": 1, "config": config, "schemaRegistry": {"enabled": True}}))
+    pods.start(0)
+    pods.wait_until_ready(0)
+
+    assert {"name": "registry", "port": 8081} in of_kind(pods.objects, "Service")["ottla"]["spec"]["ports"]
+    for host in ("ottla.shop.svc", "kafka-0.example.com"):
+        assert "AVRO" in pods.execute(0, "curl", "-sS", f"http://{host}:8081/schemas/types")
+
+
+def test_the_chart_has_the_version_of_the_source():
+    version = tomllib.loads((brokers.ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+    chart = yaml.safe_load((helm.CHART / "Chart.yaml").read_text())
+    assert chart["version"] == chart["appVersion"] == version
+
+
 def test_large_numbers_stay_exact_in_quotes_in_lists_and_in_flags():
     config = {"quoted": str(2**63 - 1), "plain": 2**53 - 1, "listed": [604800000, "a"]}
     rendered = helm.run({"config": config}, "template", "ottla", f"--set=config.flag={2**63 - 1}").stdout
@@ -189,6 +207,7 @@ def test_more_brokers_get_services_and_restart_no_pod_but_an_option_does():
         ({"config": {"numbers": [1, -(2**63)]}}, "in quotes"),
         ({"security": {"enabled": True}}, "tlsSecret"),
         ({"security": {"tlsSecret": "tls"}}, "security.enabled"),
+        ({"security": {"https": True}}, "security.enabled"),
         ({"external": {"enabled": True, "host": "kafka-{id}"}}, "allowPlaintext"),
         ({"external": {"enabled": True, "host": "kafka", "allowPlaintext": True}}, "external.host"),
         ({"external": {"host": "kafka:9092"}}, "host"),

@@ -2,5 +2,6 @@ apiVersion: v2
 name: ottla
 description: An event-streaming broker with Kafka's protocol and files
 type: application
-version: 0.1.0
+version: 0.3.0
+appVersion: 0.3.0
 kubeVersion: ">=1.28.0-0"

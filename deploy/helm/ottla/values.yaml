@@ -58,6 +58,12 @@ security:
   adminSecret: ""
   # Further ones, such as User:alice.
   superUsers: []
+  # TLS on port 8092, which a login to the console from another machine needs. Metrics are then served by HTTPS, too.
+  https: false
+
+# The REST API of the schema registry, on port 8081 of the Service. With security.enabled it has TLS and logins.
+schemaRegistry:
+  enabled: false
 
 # How long a pod that is told to stop waits until the cluster can do without it.
 stopWaitSeconds: 300

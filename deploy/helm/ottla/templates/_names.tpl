@@ -13,6 +13,11 @@
 {{ include "ottla.name" . }}-nodes.{{ .Release.Namespace }}.svc
 {{- end }}
 
+{{/* The scheme of port 8092. */}}
+{{- define "ottla.scheme" -}}
+{{ if .Values.security.https }}https{{ else }}http{{ end }}
+{{- end }}
+
 {{- define "ottla.labels" -}}
 app.kubernetes.io/name: ottla
 app.kubernetes.io/instance: {{ .Release.Name | quote }}

@@ -42,13 +42,22 @@ share.coordinator.state.topic.min.isr: {{ $inSync }}
 {{- if .Values.security.enabled }}
 sasl.enabled.mechanisms: SCRAM-SHA-512,SCRAM-SHA-256
 {{- end }}
+{{- if (.Values.schemaRegistry).enabled }}
+{{- $service := printf "%s.%s" (include "ottla.name" .) .Release.Namespace }}
+# Without logins, the registry answers only to the names that it knows. `config` adds to these.
+console.hosts: {{ include "ottla.name" . }},{{ $service }},{{ $service }}.svc,{{ $service }}.svc.cluster.local
+{{- end }}
 {{- end }}
 
 {{/* The options that the Services, probes and volumes rely on. */}}
 {{- define "ottla.fixedOptions" }}
 # Below the mount point, which may have a lost+found.
 log.dirs: /var/lib/ottla/data
-http.listener: 0.0.0.0:8092
+http.listener: {{ if .Values.security.https }}https://{{ end }}0.0.0.0:8092
+{{- /* After `helm upgrade --reuse-values` from an older chart, schemaRegistry is absent. */}}
+{{- if (.Values.schemaRegistry).enabled }}
+schema.registry.listener: {{ if .Values.security.enabled }}https://{{ end }}0.0.0.0:8081
+{{- end }}
 controller.listener.names: CONTROLLER
 inter.broker.listener.name: INTERNAL
 {{- with .Values.security }}
@@ -86,6 +95,9 @@ listener.security.protocol.map: CLIENT:PLAINTEXT,EXTERNAL:PLAINTEXT,CONTROLLER:P
   {{- $canonical := $name | lower | replace "_" "." | replace "-" "." }}
   {{- if has $canonical $reserved }}
     {{- fail (printf "the chart sets %s from its other values: remove it from config" $name) }}
+  {{- end }}
+  {{- if and (eq $canonical "console.hosts") (hasKey $options $canonical) }}
+    {{- $value = list (get $options $canonical) $value | compact | join "," }}
   {{- end }}
   {{- $_ := set (unset $options $canonical) $name $value }}
 {{- end }}

@@ -28,6 +28,9 @@ spec:
         {{- $files := (include (print .Template.BasePath "/configmap.yaml") . | fromYaml).data }}
         # A changed file restarts the pods, but a new machine in the list of racks does not.
         checksum/config: {{ omit $files "racks" | toJson | sha256sum | quote }}
+        {{- if and .Values.security.https (not (hasKey .Values.podAnnotations "prometheus.io/scheme")) }}
+        prometheus.io/scheme: https
+        {{- end }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -94,15 +97,18 @@ spec:
             - { name: controller, containerPort: 9093 }
             - { name: internal, containerPort: 9094 }
             - { name: http, containerPort: 8092 }
+            {{- if (.Values.schemaRegistry).enabled }}
+            - { name: registry, containerPort: 8081 }
+            {{- end }}
             {{- if .Values.external.enabled }}
             - { name: external, containerPort: 9095 }
             {{- end }}
           livenessProbe:
-            httpGet: { path: /livez, port: http }
+            httpGet: { path: /livez, port: http, scheme: {{ include "ottla.scheme" . | upper }} }
             timeoutSeconds: 5
           # The update and the disruption budget wait for this.
           readinessProbe:
-            httpGet: { path: /readyz/caught-up, port: http }
+            httpGet: { path: /readyz/caught-up, port: http, scheme: {{ include "ottla.scheme" . | upper }} }
             periodSeconds: 5
             timeoutSeconds: 5
           # For a replica of another pod that fell behind after that pod got ready.
