@@ -25,6 +25,13 @@ def run(*command, **options):
     return done.stdout
 
 
+def next_state(manager):
+    """The next notification that is no line of status."""
+    while (message := manager.recv(4096)).startswith(b"STATUS="):
+        pass
+    return message.strip()
+
+
 @pytest.fixture
 def start():
     started = []
@@ -62,7 +69,7 @@ def test_the_deb_installs_and_its_service_serves_reloads_and_stops(tmp_path, sta
     text = unit.read_text().replace("/usr/bin/", f"{root}/usr/bin/").replace("/etc/ottla", f"{root}/etc/ottla")
     (tmp_path / "ottla.service").write_text(text)
     verified = subprocess.run(["systemd-analyze", "verify", "--man=no", tmp_path / "ottla.service"], check=False, capture_output=True, text=True)
-    assert "ottla.service" not in verified.stderr.replace("Command /bin/kill", "").replace("ottla.service:  is not executable", "")
+    assert "ottla.service" not in verified.stderr
     run("systemd-analyze", "security", "--offline=true", "--threshold=20", tmp_path / "ottla.service")
 
     port, http = brokers.free_ports(2)
@@ -72,7 +79,7 @@ def test_the_deb_installs_and_its_service_serves_reloads_and_stops(tmp_path, sta
         manager.settimeout(60)
         command = shlex.split(re.search("^ExecStart=(.*)", text, re.MULTILINE)[1])
         node = start(command, {"NOTIFY_SOCKET": str(tmp_path / "notify")}, tmp_path / "log")
-        assert manager.recv(100).strip() == b"READY=1"
+        assert next_state(manager) == b"READY=1"
         tools, address = root / "usr/lib/ottla/bin", ["--bootstrap-server", f"localhost:{port}", "--topic", "orders"]
         run(tools / "kafka-console-producer", *address, input="hello\n")
         assert run(tools / "kafka-console-consumer.sh", *address, "--from-beginning", "--max-messages", "1") == "hello\n"
@@ -83,7 +90,7 @@ def test_the_deb_installs_and_its_service_serves_reloads_and_stops(tmp_path, sta
         wait_until(lambda: [json.loads(line)["value"] for line in run(*shown).splitlines()] == ["2000", "1"])
         wait_until(lambda: all(key in (tmp_path / "log").read_text() for key in ("message.max.bytes", "num.partitions")))
         node.terminate()
-        assert manager.recv(100).strip() == b"STOPPING=1" and node.wait(60) == 0
+        assert next_state(manager) == b"STOPPING=1" and node.wait(60) == 0
     run(*dpkg, "--purge", "ottla")
     assert (data / "orders-0").exists() and not (root / "usr/bin/ottla").exists()
 
@@ -171,5 +178,6 @@ def test_the_compose_file_makes_a_cluster(tmp_path, start):
         containers.start(name, service["environment"], [(f"localhost:{outer}", f"{name}:{inner}") for outer, inner in ports])
     containers.check_three_copies("ottla-1", containers.hosts["ottla-2"] + ":9094")
     containers.execute("ottla-3", *services["ottla-3"]["healthcheck"]["test"][1:-2])
+    assert get(f"http://{containers.hosts['ottla-3']}:8081/schemas/types")[0] == 200
     if shutil.which("docker") and subprocess.run(["docker", "compose", "version"], check=False, capture_output=True).returncode == 0:
         run("docker", "compose", "-f", DEPLOY / "compose.yaml", "config", "--quiet")

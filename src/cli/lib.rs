@@ -16,7 +16,8 @@
 //! 1. `kafka` looks whether the binary was called as one of Kafka's tools. If not, `habits`
 //!    rewrites familiar spellings, and this file parses the arguments.
 //! 2. For `serve`, `load` reads the configuration, `logging` sets the log up, and `banner` and
-//!    `ports` say where the node listens. `stop` and `supervision` handle signals and systemd.
+//!    `ports` say where the node listens. `stop`, `supervision` and `journal` handle signals and
+//!    systemd.
 //! 3. `dev` runs a cluster of such processes.
 //! 4. `storage`, `log`, `security`, `backup` and `restore` work on directories and object stores.
 //!    `owner` checks whose directories they are.
@@ -44,6 +45,7 @@ mod banner;
 mod config_check;
 mod dev;
 mod habits;
+mod journal;
 mod kafka;
 mod load;
 mod log;
@@ -203,7 +205,8 @@ pub fn run(version: &'static str) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             for line in failure.lines() {
-                output::print_line(&format!("error: {}", escape::visible(&line)));
+                let priority = journal::prefix(tracing::Level::ERROR);
+                output::print_line(&format!("{priority}error: {}", escape::visible(&line)));
             }
             ExitCode::from(failure.code())
         }

@@ -17,7 +17,7 @@ use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, fmt, reload};
 
-use super::output::Output;
+use super::journal::PrioritizedOutput;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
@@ -46,7 +46,7 @@ pub fn start(format: LogFormat) {
         Ok(filter) => (filter.unwrap_or(everything), None),
         Err(error) => (everything, Some(error)),
     };
-    let log = fmt::layer().with_writer(|| Output);
+    let log = fmt::layer().with_writer(PrioritizedOutput);
     let format = match format {
         LogFormat::Auto if is_terminal() => LogFormat::Human,
         LogFormat::Auto => LogFormat::Json,

@@ -81,6 +81,7 @@ pub fn run(arguments: &Arguments) -> Result<(), Failure> {
         let node = start.config.node_id;
         let default_http = HttpListener::parse(HttpListener::DEFAULT_ADDRESS);
         let supervisor = Supervisor { default_http, reloads, ..Supervisor::default() };
+        supervision::report_status(supervisor.readiness.reasons());
         let web = supervisor.web_addresses();
         let on_ready = move |ready: Ready| announce(&ready, web(), node, &data_dirs, arguments);
         let stop = first_signal(stop, start.shutdown_grace);

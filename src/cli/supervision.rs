@@ -1,6 +1,7 @@
 //! What a service manager sends to a node and learns from it: SIGHUP, and systemd's notifications.
 
-use std::io;
+use std::time::Duration;
+use std::{env, io};
 
 use ottla_base::{debug, info, warn};
 use ottla_config::config::layers::Layers;
@@ -9,6 +10,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 use super::{load, serve};
+
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// At each SIGHUP, reads the configuration again as at the start. Must be called inside a runtime.
 pub fn reloads(arguments: &serve::Arguments) -> io::Result<mpsc::Receiver<Option<Layers>>> {
@@ -29,6 +32,33 @@ pub fn reloads(arguments: &serve::Arguments) -> io::Result<mpsc::Receiver<Option
         }
     });
     Ok(reloads)
+}
+
+/// Keeps the line of `systemctl status` up to date with the `reasons` why the node is not ready,
+/// until they are `None`. Must be called inside a runtime.
+pub fn report_status(reasons: impl Fn() -> Option<Vec<String>> + Send + 'static) {
+    if env::var_os("NOTIFY_SOCKET").is_none() {
+        return;
+    }
+
+    tokio::spawn(async move {
+        let mut reported = String::new();
+        loop {
+            let Some(reasons) = reasons() else { return };
+
+            // A line break in a path would begin another notification.
+            let status = match reasons.is_empty() {
+                true => "ready".to_owned(),
+                false => reasons.join("; ").replace('\n', " "),
+            };
+            if status != reported {
+                notify(NotifyState::Status(&status));
+                reported = status;
+            }
+
+            tokio::time::sleep(STATUS_INTERVAL).await;
+        }
+    });
 }
 
 /// Does nothing unless systemd has started this process with `Type=notify`.

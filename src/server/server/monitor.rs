@@ -47,7 +47,12 @@ pub struct Supervisor {
     pub schema_registry: Arc<OnceLock<HttpAddress>>,
     /// Each message has the certificates read again. It brings a new reading of the configuration, if that is valid.
     pub reloads: Option<mpsc::Receiver<Option<Layers>>>,
+    pub readiness: Readiness,
 }
+
+/// What `/readyz` answers, also for a node without an HTTP listener.
+#[derive(Default)]
+pub struct Readiness(Arc<Health>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HttpAddress {
@@ -90,6 +95,14 @@ impl Supervisor {
     }
 }
 
+impl Readiness {
+    /// The function tells why the node is not ready, and returns `None` once the node is gone.
+    pub fn reasons(&self) -> impl Fn() -> Option<Vec<String>> + Send + use<> {
+        let health = Arc::downgrade(&self.0);
+        move || health.upgrade().map(|health| health.reasons())
+    }
+}
+
 impl HttpAddress {
     /// For a program on this machine, without a trailing slash.
     pub fn url(&self) -> String {
@@ -105,7 +118,7 @@ impl HttpAddress {
 
 impl Monitor {
     pub(super) fn new(env: &DynEnv, supervisor: Supervisor) -> Monitor {
-        let health = Arc::<Health>::default();
+        let health = supervisor.readiness.0.clone();
         let scraper = Scraper::new(env, health.clone());
         let (router, server, console, default_failure) = Default::default();
         Monitor {
@@ -254,10 +267,13 @@ impl Monitor {
             server.audit_with(broker.authorizer());
             self.scraper.set_broker(broker);
             self.health.set_catch_up(catch_up_check(broker.clone()));
-            let broker = broker.clone();
-            self.health
-                .set_problems(Arc::new(move |stage| without_blocking(|| problems(&broker, stage))));
         }
+
+        let broker = Arc::downgrade(broker);
+        self.health.set_problems(Arc::new(move |stage| match broker.upgrade() {
+            Some(broker) => without_blocking(|| problems(&broker, stage)),
+            None => Vec::new(),
+        }));
     }
 
     /// To be called when the node serves.

@@ -145,7 +145,9 @@ fn advice(error: &io::Error) -> &'static str {
         io::ErrorKind::PermissionDenied => {
             ". The user that runs the broker needs to read and write there"
         }
-        io::ErrorKind::ReadOnlyFilesystem => ". A log directory must be writable",
+        io::ErrorKind::ReadOnlyFilesystem => {
+            ". A log directory must be writable: under systemd, name it in ReadWritePaths"
+        }
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
             ". Make room, then start again: nothing that was acknowledged is lost"
         }
