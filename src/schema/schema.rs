@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use self::avro::Avro;
+use self::branches::Branches;
 use self::budget::Budget;
 use self::json_schema::JsonSchema;
 use self::model::{
@@ -15,6 +16,7 @@ use self::model::{
 use self::protobuf::Protobuf;
 
 mod avro;
+pub mod branches;
 pub mod budget;
 pub mod content;
 pub mod contract;
@@ -144,8 +146,13 @@ impl Schema {
         message: &[u32],
         selection: &Selection,
         json: &mut Vec<u8>,
-    ) -> Result<(), Invalid> {
-        each_format!(self, dialect => dialect.decode(payload, message, selection, json))
+    ) -> Result<Branches, Invalid> {
+        if let Parsed::Avro(avro) = &self.0 {
+            return avro.decode_with_branches(payload, selection, json);
+        }
+
+        each_format!(self, dialect => dialect.decode(payload, message, selection, json))?;
+        Ok(Branches::default())
     }
 
     pub fn check(&self, payload: &[u8], message: &[u32], budget: &mut Budget) -> Validity {

@@ -15,6 +15,7 @@ use self::compile::Compiler;
 use self::fields::{Fields, Slots};
 use self::text::Words;
 use crate::protocol::records::record::Record;
+use crate::schema::branches::RecordBranches;
 use crate::schema::decoder::Wanted;
 use crate::schema::model::Selection;
 
@@ -26,6 +27,7 @@ mod syntax;
 #[cfg(test)]
 mod tests;
 mod text;
+mod unions;
 
 /// What the expressions may spend on one record: bytes read or built, and an estimate for each loop iteration.
 const WORK_MAX: u64 = 64 << 20;
@@ -180,7 +182,21 @@ impl Query {
     }
 
     pub fn evaluate(&mut self, candidate: Candidate<'_>) -> Result<Verdict, TooCostly> {
-        if self.words.as_ref().is_some_and(|words| !words.are_in(candidate.record)) {
+        self.evaluate_decoded(candidate, &RecordBranches::default())
+    }
+
+    /// `branches` are those of the decoded key and value that the candidate has.
+    #[doc(hidden)]
+    pub fn evaluate_decoded(
+        &mut self,
+        candidate: Candidate<'_>,
+        branches: &RecordBranches,
+    ) -> Result<Verdict, TooCostly> {
+        if let Some(words) = &self.words
+            && !words.are_in(candidate.record)
+            && !unions::without_names(candidate.record, branches)
+                .is_some_and(|record| words.are_in(&record))
+        {
             return Ok(Verdict::NoMatch);
         }
         if self.filter.is_none() && self.count_by.is_none() {
@@ -188,7 +204,7 @@ impl Query {
         }
         self.work.0.store(0, Ordering::Relaxed);
         let (work, iteration_cost) = (&self.work, self.iteration_cost);
-        let fields = Fields::new(&self.slots, candidate, work);
+        let fields = Fields::new(&self.slots, candidate, branches, work);
         let is_exhausted = || !work.charge(iteration_cost.unwrap_or(0));
         let mut scope = self.functions.new_inner_scope();
         scope.set_variable_resolver(&fields);

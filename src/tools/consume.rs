@@ -207,9 +207,7 @@ pub async fn run(session: Session, mut arguments: Arguments) -> Result<(), Failu
             Ok(records) => records,
             Err(failure) => break Err(failure),
         };
-        if let Some(Err(error)) =
-            filter.as_mut().map(|filter| filter.apply(&mut records, Shown::visible))
-        {
+        if let Some(Err(error)) = filter.as_mut().map(|filter| filter.apply(&mut records)) {
             break Err(Failure::Other(format!("{}: {error}", what())));
         }
         if records.is_empty() {

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use ottla_admin::schemas::{self, Registry};
 use ottla_client::client::consumer::ConsumedRecord;
 use ottla_protocol::records::record::Record;
+use ottla_schema::schema::branches::RecordBranches;
 use ottla_schema::schema::content::SchemaKey;
 use ottla_schema::schema::decoder::{Decoded, Decoder, Missing, Source, with_decoded};
 use ottla_schema::schema::frame::{Frame, Part};
@@ -70,6 +71,13 @@ impl Shown {
 }
 
 impl DecodedParts {
+    pub fn branches(&self) -> RecordBranches {
+        let of = |part: &Option<Decoded>| {
+            part.as_ref().map(|decoded| decoded.branches.clone()).unwrap_or_default()
+        };
+        RecordBranches { key: of(&self.key), value: of(&self.value) }
+    }
+
     /// Adds the fields `decoded_key` and `decoded_value` to the JSON object at the end of `text`.
     pub fn append_to_object(&self, text: &mut Vec<u8>) {
         assert_eq!(text.pop(), Some(b'}'), "it ends with an object");

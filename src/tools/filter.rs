@@ -1,6 +1,5 @@
 //! `--where`: keeps the records for which an expression is true.
 
-use std::borrow::Cow;
 use std::sync::LazyLock;
 
 use ottla_admin::words::plural;
@@ -63,22 +62,18 @@ impl Filter {
         }
     }
 
-    /// `visible` gives what the filter sees of a record.
-    pub fn apply<T>(
-        &mut self,
-        records: &mut Vec<T>,
-        visible: fn(&T) -> Cow<'_, ConsumedRecord>,
-    ) -> Result<(), TooCostly> {
+    pub fn apply(&mut self, records: &mut Vec<Shown>) -> Result<(), TooCostly> {
         for record in std::mem::take(records) {
-            let consumed = visible(&record);
+            let consumed = record.visible();
             self.read += 1;
-            match self.query.evaluate(Candidate {
+            let candidate = Candidate {
                 topic: &consumed.topic,
                 partition: consumed.partition as i32,
                 offset: consumed.offset.0,
                 timestamp_ms: consumed.timestamp_ms,
                 record: &consumed.record,
-            })? {
+            };
+            match self.query.evaluate_decoded(candidate, &record.decoded.branches())? {
                 Verdict::Match(_) => records.push(record),
                 Verdict::Skipped(skip) => self.on_skipped(&consumed, &skip),
                 Verdict::NoMatch => {}

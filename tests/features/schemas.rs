@@ -59,6 +59,21 @@ fn one_filter_reads_all_formats_in_consume_the_console_and_a_dump() {
 }
 
 #[test]
+fn a_filter_finds_the_value_of_a_union_with_or_without_the_name_of_its_branch() {
+    let machine = Machine::with_open_node(LISTEN);
+    register(&machine, "t-value", "t.avsc", &AVRO.replace(r#""int""#, r#"["int","long"]"#));
+    let named = "{\"total\":{\"long\":7}}\n";
+    machine.pipe(&format!("{ORDERS}{named}"), "produce t --schema").succeeds();
+
+    for path in ["value.total", "value.total.long"] {
+        assert_eq!(machine.run(&format!("consume t -e --decode --where {path}==7")), named);
+
+        let export = format!("/api/export?topic=t&format=jsonl&decode=true&filter={path}%3D%3D7");
+        assert_eq!(machine.get(&export).json()["decoded_value"], json!({"total": {"long": 7}}));
+    }
+}
+
+#[test]
 fn integers_and_internal_topics_are_decoded_without_a_registry() {
     let machine = Machine::with_open_node("-D group.initial.rebalance.delay.ms=0");
     let count = json!({"value": {"base64": STANDARD.encode(41_i64.to_be_bytes())}});

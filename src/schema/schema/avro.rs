@@ -16,6 +16,7 @@ mod types;
 mod unions;
 mod wire;
 
+use super::branches::Branches;
 use super::budget::Budget;
 use super::json::{Comments, Json};
 use super::model::{
@@ -28,6 +29,18 @@ use types::Schema;
 #[derive(Debug)]
 pub struct Avro {
     schema: Schema,
+}
+
+impl Avro {
+    /// `Dialect::decode`, which also tells where the JSON names the branch of a union.
+    pub(super) fn decode_with_branches(
+        &self,
+        payload: &[u8],
+        selection: &Selection,
+        json: &mut Vec<u8>,
+    ) -> Result<Branches, Invalid> {
+        decode::decode(&self.schema, payload, selection, json)
+    }
 }
 
 impl Dialect for Avro {
@@ -58,7 +71,7 @@ impl Dialect for Avro {
         selection: &Selection,
         json: &mut Vec<u8>,
     ) -> Result<(), Invalid> {
-        decode::decode(&self.schema, payload, selection, json)
+        self.decode_with_branches(payload, selection, json).map(drop)
     }
 
     fn check(&self, payload: &[u8], _message: &[u32], budget: &mut Budget) -> Validity {

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
+use super::branches::{Branches, RecordBranches};
 use super::content::{Resolved, SchemaKey};
 use super::frame::{Frame, Part};
 use super::model::{Invalid, Selection};
@@ -38,6 +39,13 @@ pub struct Decoded {
     /// Compact, and valid UTF-8.
     pub json: Vec<u8>,
     pub origin: Origin,
+    pub branches: Branches,
+}
+
+/// A record as a filter sees it.
+pub struct Visible {
+    pub record: Record,
+    pub branches: RecordBranches,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,21 +106,18 @@ impl Decoder {
         let Some(bytes) = part.of(record) else { return Ok(None) };
         if let Some(layouts) = layouts_of(topic) {
             let json = internal::decode(layouts, record, part);
-            return Ok(json.map(|json| Decoded { json, origin: Origin::InternalTopic }));
+            return Ok(json.map(|json| Decoded::without_branches(json, Origin::InternalTopic)));
         }
 
         let as_integer =
-            |number: i64| Decoded { json: number.to_string().into(), origin: Origin::Integer };
+            |number: i64| Decoded::without_branches(number.to_string().into(), Origin::Integer);
         let Some(frame) = Frame::find(record, part).filter(Frame::may_have_schema) else {
             return Ok(integer(bytes).map(as_integer));
         };
 
         let key = frame.schema;
         let resolved = self.schemas.get(&key).ok_or(Missing(key))?.as_deref();
-        let decoded = resolved.and_then(|resolved| {
-            let json = by_schema(resolved, &frame, selection).ok()?;
-            Some(Decoded { json, origin: Origin::Schema(resolved.content.format, key) })
-        });
+        let decoded = resolved.and_then(|resolved| by_schema(resolved, &frame, selection).ok());
 
         // Eight bytes are also a long, and then only the subjects of the schema can decide.
         let Some(number) = integer(bytes).filter(|_| !frame.is_in_header()) else {
@@ -138,18 +143,22 @@ impl Decoder {
         topic: &str,
         record: &Record,
         wanted: &Wanted,
-    ) -> Result<Option<Record>, Missing> {
+    ) -> Result<Option<Visible>, Missing> {
         let decode = |part, selection: &Option<Selection>| match selection {
             Some(selection) => self.decode(topic, record, part, selection),
             None => Ok(None),
         };
-        let key = decode(Part::Key, &wanted.key)?;
-        let value = decode(Part::Value, &wanted.value)?;
+        let mut key = decode(Part::Key, &wanted.key)?;
+        let mut value = decode(Part::Value, &wanted.value)?;
         if key.is_none() && value.is_none() {
             return Ok(None);
         }
 
-        Ok(Some(with_decoded(record, key, value)))
+        let take = |part: &mut Option<Decoded>| {
+            part.as_mut().map(|decoded| std::mem::take(&mut decoded.branches)).unwrap_or_default()
+        };
+        let branches = RecordBranches { key: take(&mut key), value: take(&mut value) };
+        Ok(Some(Visible { record: with_decoded(record, key, value), branches }))
     }
 }
 
@@ -163,6 +172,12 @@ pub fn with_decoded(record: &Record, key: Option<Decoded>, value: Option<Decoded
         value: value.map(|value| value.json.into()).or_else(|| record.value.clone()),
         headers: record.headers.clone(),
         ..*record
+    }
+}
+
+impl Decoded {
+    fn without_branches(json: Vec<u8>, origin: Origin) -> Decoded {
+        Decoded { json, origin, branches: Branches::default() }
     }
 }
 
@@ -209,12 +224,13 @@ fn by_schema(
     resolved: &Resolved,
     frame: &Frame<'_>,
     selection: &Selection,
-) -> Result<Vec<u8>, Invalid> {
+) -> Result<Decoded, Invalid> {
     let schema = resolved.schema()?;
     let message = frame.message(schema);
 
     let mut json = Vec::with_capacity(64);
-    schema.decode(message.payload, &message.path, selection, &mut json).map(|()| json)
+    let branches = schema.decode(message.payload, &message.path, selection, &mut json)?;
+    Ok(Decoded { json, origin: Origin::Schema(resolved.content.format, frame.schema), branches })
 }
 
 /// As Java's serializers write them. No text begins with one of these two bytes.

@@ -89,6 +89,7 @@ impl Compiler {
     pub fn compile(&mut self, text: &str) -> Result<IdedExpr, InvalidExpression> {
         let mut expression = syntax::parse(text)?;
         self.cost += text.len();
+        self.slots.spelled.add(text);
         self.rewrite(&mut expression, 0)?;
         Ok(expression)
     }

@@ -4,6 +4,7 @@
 //! skipped without allocation or recursion.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::OnceLock;
 
@@ -14,8 +15,11 @@ use cel::common::value::{CowVal, Val};
 use cel::context::VariableResolver;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
+use super::unions::{Spelled, Unions};
 use super::{Candidate, Work};
+use crate::schema::branches::RecordBranches;
 use crate::schema::decoder;
+use crate::schema::frame::Part;
 use crate::schema::model::Selection;
 
 /// The charge for one value, without the bytes of a text: about its memory.
@@ -46,6 +50,7 @@ pub(super) struct Slots {
     all: Vec<Slot>,
     value: Wanted,
     key: Wanted,
+    pub spelled: Spelled,
 }
 
 /// A tree of the wanted fields of a JSON text.
@@ -151,6 +156,7 @@ type Found<'a> = Vec<Option<Boxed<'a>>>;
 pub(super) struct Fields<'a> {
     slots: &'a Slots,
     candidate: Candidate<'a>,
+    branches: &'a RecordBranches,
     work: &'a Work,
     in_value: OnceLock<Option<Found<'a>>>,
     in_key: OnceLock<Option<Found<'a>>>,
@@ -159,10 +165,16 @@ pub(super) struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    pub fn new(slots: &'a Slots, candidate: Candidate<'a>, work: &'a Work) -> Fields<'a> {
+    pub fn new(
+        slots: &'a Slots,
+        candidate: Candidate<'a>,
+        branches: &'a RecordBranches,
+        work: &'a Work,
+    ) -> Fields<'a> {
         Fields {
             slots,
             candidate,
+            branches,
             work,
             in_value: OnceLock::new(),
             in_key: OnceLock::new(),
@@ -176,7 +188,7 @@ impl<'a> Fields<'a> {
         let field = |found: &'b Found<'a>| found[index].as_deref().map(CowVal::Borrowed);
         let owned: Boxed<'b> = match self.slots.all.get(index)? {
             Slot::Value(path) => {
-                match self.in_value.get_or_init(|| self.read_json(value?, &self.slots.value)) {
+                match self.in_value.get_or_init(|| self.read_json(Part::Value, &self.slots.value)) {
                     Some(found) => return field(found),
                     None if path.is_empty() => plain(value),
                     None => {
@@ -185,6 +197,15 @@ impl<'a> Fields<'a> {
                     }
                 }
             }
+            Slot::Key if !self.branches.key.is_empty() => {
+                self.rewritten(Part::Key, Unions::content)?
+            }
+            Slot::ValueAsString if !self.branches.value.is_empty() => {
+                self.rewritten(Part::Value, Unions::content)?
+            }
+            Slot::Text if !self.branches.value.is_empty() => {
+                self.rewritten(Part::Value, Unions::text)?
+            }
             Slot::ValueAsString => {
                 match value.and_then(|bytes| serde_json::from_slice::<String>(bytes).ok()) {
                     Some(content) => Box::new(CelString::from(content)),
@@ -192,7 +213,7 @@ impl<'a> Fields<'a> {
                 }
             }
             Slot::KeyField(_) => {
-                let found = self.in_key.get_or_init(|| self.read_json(key?, &self.slots.key));
+                let found = self.in_key.get_or_init(|| self.read_json(Part::Key, &self.slots.key));
                 if found.is_none() {
                     self.note_not_json("key", key);
                 }
@@ -231,13 +252,51 @@ impl<'a> Fields<'a> {
     }
 
     /// `None` if the bytes are no JSON, or a wanted part nests deeper than 128 levels.
-    fn read_json(&self, bytes: &'a [u8], wanted: &Wanted) -> Option<Found<'a>> {
-        let text = std::str::from_utf8(without_schema_id(bytes)).ok()?;
+    fn read_json(&self, part: Part, wanted: &Wanted) -> Option<Found<'a>> {
+        let unions = self.unions(part)?;
+        let text = std::str::from_utf8(without_schema_id(unions.json)).ok()?;
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+        let build = Build { work: self.work, unions: &unions };
+
         let mut found: Found<'a> = self.slots.all.iter().map(|_| None).collect();
-        let mut json = serde_json::Deserializer::from_str(text);
-        Pick { wanted, found: &mut found, work: self.work }.deserialize(&mut json).ok()?;
-        json.end().ok().map(|()| found)
+        Pick { wanted, found: &mut found, build, follows_branches: false }.read(text)?;
+        if unions.branches.is_empty() {
+            return Some(found);
+        }
+
+        // A field wins over a branch of its name, so only the paths that found nothing try branches.
+        let mut names = BTreeSet::new();
+        names.extend(unions.branches.names(unions.json));
+        for (index, slot) in self.slots.all.iter().enumerate() {
+            if let (Slot::Value(path), Part::Value) | (Slot::KeyField(path), Part::Key) =
+                (slot, part)
+                && found[index].is_none()
+                && path.iter().any(|name| names.contains(name.as_str()))
+                && self.work.charge(text.len())
+            {
+                let mut only = Wanted::default();
+                only.add(path, index);
+                Pick { wanted: &only, found: &mut found, build, follows_branches: true }
+                    .read(text)?;
+            }
+        }
+        Some(found)
+    }
+
+    /// `None` if the part is null.
+    fn unions(&self, part: Part) -> Option<Unions<'a>> {
+        let branches = match part {
+            Part::Key => &self.branches.key,
+            Part::Value => &self.branches.value,
+        };
+        let json = part.of(self.candidate.record)?;
+        Some(Unions { json, branches, spelled: &self.slots.spelled })
+    }
+
+    /// A part with named branches as a string. The names are charged, because they are read.
+    fn rewritten(&self, part: Part, rewrite: fn(Unions<'a>) -> Vec<u8>) -> Option<Boxed<'a>> {
+        let unions = self.unions(part)?;
+        self.work.charge(unions.json.len()).then(|| copied(Some(&rewrite(unions))))
     }
 }
 
@@ -304,7 +363,17 @@ pub(super) fn size_of(value: &dyn Val) -> usize {
 struct Pick<'p, 'a> {
     wanted: &'p Wanted,
     found: &'p mut Found<'a>,
-    work: &'p Work,
+    build: Build<'p>,
+    /// Whether a wanted name may be that of a union's branch.
+    follows_branches: bool,
+}
+
+impl<'a> Pick<'_, 'a> {
+    fn read(self, text: &'a str) -> Option<()> {
+        let mut json = serde_json::Deserializer::from_str(text);
+        self.deserialize(&mut json).ok()?;
+        json.end().ok()
+    }
 }
 
 impl<'a> DeserializeSeed<'a> for Pick<'_, 'a> {
@@ -312,8 +381,8 @@ impl<'a> DeserializeSeed<'a> for Pick<'_, 'a> {
 
     fn deserialize<D: Deserializer<'a>>(self, json: D) -> Result<(), D::Error> {
         let Some(slot) = self.wanted.slot else { return json.deserialize_any(self) };
-        let value = Build(self.work).deserialize(json)?;
-        self.wanted.copy_fields(value.as_ref(), self.found, self.work);
+        let value = self.build.deserialize(json)?;
+        self.wanted.copy_fields(value.as_ref(), self.found, self.build.work);
         self.found[slot] = Some(value);
         Ok(())
     }
@@ -335,10 +404,15 @@ impl<'a> Visitor<'a> for Pick<'_, 'a> {
 
     fn visit_map<M: MapAccess<'a>>(self, mut map: M) -> Result<(), M::Error> {
         while let Some(name) = map.next_key_seed(Name)? {
-            match self.wanted.fields.iter().find(|it| it.0 == name) {
-                Some((_, wanted)) => {
-                    map.next_value_seed(Pick { wanted, found: self.found, work: self.work })?;
-                }
+            let field = self.wanted.fields.iter().find(|it| it.0 == name).map(|(_, field)| field);
+            let inner = if self.build.unions.is_branch(&name) {
+                field.filter(|_| self.follows_branches).or(Some(self.wanted))
+            } else {
+                field
+            };
+
+            match inner {
+                Some(wanted) => map.next_value_seed(Pick { wanted, found: self.found, ..self })?,
                 None => map.next_value::<IgnoredAny>().map(drop)?,
             }
         }
@@ -391,13 +465,32 @@ impl<'a> Visitor<'a> for Name {
 
 /// Builds a whole JSON value.
 #[derive(Clone, Copy)]
-struct Build<'p>(&'p Work);
+struct Build<'p> {
+    work: &'p Work,
+    unions: &'p Unions<'p>,
+}
+
+impl Build<'_> {
+    /// The value of a union. If the query spells the name of its branch, an object also has itself
+    /// under that name, so that `in` and loops can ask for it.
+    fn branch<'a>(self, name: Cow<'a, str>, value: Boxed<'a>) -> Boxed<'a> {
+        if let Some(object) = value.downcast_ref::<CelMap>()
+            && self.unions.spelled.has_branch(&name)
+            && self.work.charge(size_of(value.as_ref()))
+        {
+            let mut members = object.inner().clone();
+            members.entry(CelMapKey::String(name.into())).or_insert(value);
+            return Box::new(CelMap::from(members));
+        }
+        value
+    }
+}
 
 impl<'a> DeserializeSeed<'a> for Build<'_> {
     type Value = Boxed<'a>;
 
     fn deserialize<D: Deserializer<'a>>(self, json: D) -> Result<Boxed<'a>, D::Error> {
-        match self.0.charge(VALUE_COST) {
+        match self.work.charge(VALUE_COST) {
             true => json.deserialize_any(self),
             false => Err(Error::custom("too large")),
         }
@@ -453,7 +546,11 @@ impl<'a> Visitor<'a> for Build<'_> {
     fn visit_map<M: MapAccess<'a>>(self, mut fields: M) -> Result<Boxed<'a>, M::Error> {
         let mut map = CelMap::default().into_inner();
         while let Some(name) = fields.next_key_seed(Name)? {
-            self.0.charge(VALUE_COST);
+            if self.unions.is_branch(&name) {
+                return Ok(self.branch(name, fields.next_value_seed(self)?));
+            }
+
+            self.work.charge(VALUE_COST);
             map.insert(CelMapKey::String(name.into()), fields.next_value_seed(self)?);
         }
         Ok(Box::new(CelMap::from(map)))

@@ -249,7 +249,7 @@ impl Redrive<'_> {
         }
 
         filter
-            .apply(&mut matching, Shown::visible)
+            .apply(&mut matching)
             .map_err(|error| Failure::Other(format!("{}: {error}", self.what)))?;
 
         let is_of_producer = |name: &str| !name.starts_with(header::PREFIX);

@@ -454,10 +454,13 @@ impl Scan<'_, '_> {
             return Ok((self.query.evaluate(candidate), DecodedRecord::default()));
         };
         let Candidate { topic, record, .. } = candidate;
-        let visible = decoding.for_filter(topic, record, &self.wanted)?;
-        let verdict = self
-            .query
-            .evaluate(Candidate { record: visible.as_ref().unwrap_or(record), ..candidate });
+        let verdict = match decoding.for_filter(topic, record, &self.wanted)? {
+            Some(visible) => {
+                let decoded = Candidate { record: &visible.record, ..candidate };
+                self.query.evaluate_decoded(decoded, &visible.branches)
+            }
+            None => self.query.evaluate(candidate),
+        };
 
         let bytes_max = self.request.field_bytes_max;
         let is_shown = matches!(verdict, Ok(Verdict::Match(_)))

@@ -1,4 +1,4 @@
-//! Checks a payload, and writes it as plain JSON. It allocates nothing but the JSON, unless it fails.
+//! Checks a payload, and writes it as plain JSON. It allocates nothing but its result, unless it fails.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -8,6 +8,7 @@ use super::logical::{self, Logical};
 use super::types::{Enum, Kind, Record, Schema, Type, TypeId};
 use super::unions::{self, Naming};
 use super::wire::{Malformed, Reader};
+use crate::schema::branches::Branches;
 use crate::schema::budget::{Budget, Spent};
 use crate::schema::decimal::is_number;
 use crate::schema::model::{DECODED_BYTES_MAX, DEPTH_MAX, Invalid, Selection};
@@ -36,7 +37,7 @@ pub(super) fn decode(
     payload: &[u8],
     selection: &Selection,
     json: &mut Vec<u8>,
-) -> Result<(), Invalid> {
+) -> Result<Branches, Invalid> {
     let mut budget = Budget::unlimited();
     let mut decoder = Decoder::new(schema, payload, json.len() + DECODED_BYTES_MAX, &mut budget);
     let result = if schema.is_bare_bytes() {
@@ -47,7 +48,8 @@ pub(super) fn decode(
     };
 
     let result = result.and_then(|()| decoder.check_size(json));
-    decoder.finish(payload, result)
+    decoder.finish(payload, result)?;
+    Ok(decoder.named)
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -73,6 +75,7 @@ struct Decoder<'a> {
     json_len_max: usize,
     /// The fields around a fault. Each adds itself while the fault is returned.
     fields_outwards: Vec<&'a str>,
+    named: Branches,
 }
 
 impl<'a> Decoder<'a> {
@@ -89,6 +92,7 @@ impl<'a> Decoder<'a> {
             budget,
             json_len_max,
             fields_outwards: Vec::new(),
+            named: Branches::default(),
         }
     }
 
@@ -145,19 +149,21 @@ impl<'a> Decoder<'a> {
             Naming::Plain => self.write_plain(chosen, selection, depth, json)?,
             Naming::Named => {
                 let name = chosen.branch_name();
-                let inner = selection.of_field(&name).unwrap_or(&Selection::All);
-                open_named(&name, json);
+                // A filter may reach the fields both through the name and without it.
+                let inner = selection.of_field(&name).map_or(selection, |_| &Selection::All);
+
+                let branch = self.named.open(&name, json);
                 self.write_plain(chosen, inner, depth, json)?;
-                json.push(b'}');
+                self.named.close(branch, json);
             }
             Naming::IfMistakable => {
                 let start = json.len();
                 self.write_plain(chosen, selection, depth, json)?;
                 if unions::is_taken_by_other(self.schema, branches, chosen, &json[start..]) {
                     let value = json.split_off(start);
-                    open_named(&chosen.branch_name(), json);
+                    let branch = self.named.open(&chosen.branch_name(), json);
                     json.extend(value);
-                    json.push(b'}');
+                    self.named.close(branch, json);
                 }
             }
         }
@@ -356,13 +362,6 @@ fn values_max(payload: &[u8]) -> u64 {
 fn close(bracket: u8, json: &mut Vec<u8>) {
     json.pop_if(|last| *last == b',');
     json.push(bracket);
-}
-
-/// Begins the object that names the branch of a union.
-fn open_named(name: &str, json: &mut Vec<u8>) {
-    json.push(b'{');
-    write_scalar(name, json);
-    json.push(b':');
 }
 
 fn write_scalar<T: serde::Serialize + ?Sized>(value: &T, json: &mut Vec<u8>) {

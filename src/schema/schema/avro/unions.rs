@@ -1,7 +1,7 @@
 //! Which values of a union are shown with the name of their branch, as `{"shop.Paid": {…}}`.
 //!
 //! **Invariant.** The encoder takes the JSON of a value for the branch that it came from. A value is
-//! shown without the name wherever that holds, because filters are shorter so.
+//! shown without the name wherever that holds, because that is easier to read.
 
 use super::logical::Logical;
 use super::scalar::{self, Notation};

@@ -10,7 +10,7 @@ use crate::coordination::schemas::resolution::may_read;
 use crate::metadata::authorizer::Access;
 use crate::protocol::records::record::Record;
 use crate::schema::content::{Resolved, SchemaKey};
-use crate::schema::decoder::{Decoder, Missing, Source, Wanted};
+use crate::schema::decoder::{Decoder, Missing, Source, Visible, Wanted};
 use crate::schema::frame::Part;
 use crate::schema::model::Selection;
 
@@ -78,7 +78,7 @@ impl<'a> Decoding<'a> {
         topic: &str,
         record: &Record,
         wanted: &Wanted,
-    ) -> Result<Option<Record>, Missing> {
+    ) -> Result<Option<Visible>, Missing> {
         self.with_schemas(|decoder| decoder.for_filter(topic, record, wanted))
     }
 
