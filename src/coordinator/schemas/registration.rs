@@ -116,10 +116,12 @@ impl Registry {
         let exhausted =
             || Error::new(code::NOT_PERMITTED, "the registry has given out the highest id");
         let id = self.store.max_id().checked_add(1).ok_or_else(exhausted)?;
-        Ok((
-            place,
-            StoredSchema { id, content: accepted.content.clone(), guid: None, is_deleted: false },
-        ))
+
+        // Confluent's hash has no separators, so the properties `a=bc` and `ab=c` have the same one.
+        let content = accepted.content.clone();
+        let is_guid_taken = !self.store.users(SchemaKey::Guid(content.guid())).is_empty();
+        let guid = content.former_guid().filter(|_| is_guid_taken);
+        Ok((place, StoredSchema { id, content, guid, is_deleted: false }))
     }
 
     /// The same import may come again.

@@ -301,6 +301,35 @@ fn a_schema_with_metadata_has_confluents_guid_and_is_found_by_its_former_one() {
 }
 
 #[test]
+fn schemas_that_differ_only_in_their_metadata_or_rules_are_each_found_by_their_guid() {
+    let with = |member: &str, value: Value| json!({"schema": "\"int\"", member: value});
+    let mut records = Vec::new();
+    for team in ["billing", "sales"] {
+        for mut value in [
+            with("metadata", json!({"team": team})),
+            with("ruleSet", json!({"team": team})),
+            with("ruleSet", json!({"domainRules": [{"name": "check", "team": team}]})),
+        ] {
+            value["id"] = (records.len() + 1).into();
+            records.push(adopted(&format!("stored-{}", records.len()), value));
+        }
+    }
+
+    let mut leader = Leader::load(records, "");
+    leader.register("a", with("metadata", json!({"team": "shipping"})));
+    leader.register("b", with("metadata", json!({"properties": {"a": "bc"}})));
+    leader.register("c", with("metadata", json!({"properties": {"ab": "c"}})));
+
+    let mut next = leader.after_compaction();
+    let entries: Vec<Value> = serde_json::from_value(next.ask(Get, "/schemas")).unwrap();
+    assert_eq!(entries.len(), 9);
+    for entry in entries {
+        let by_guid = next.ask(Get, &format!("/schemas/guids/{}", entry["guid"].as_str().unwrap()));
+        assert_eq!(by_guid, next.ask(Get, &format!("/schemas/ids/{}", entry["id"])));
+    }
+}
+
+#[test]
 fn a_request_without_metadata_or_rules_takes_those_of_the_latest_version() {
     let rules = json!({"domainRules": [{"name": "check", "type": "CEL", "expr": "true"}]});
     let with = |fields, metadata: Value| json!({"schema": record(fields)["schema"], "metadata": metadata, "ruleSet": rules});

@@ -65,20 +65,29 @@ impl Content {
     pub fn guid_with(&self, has_metadata: bool, has_rule_set: bool) -> Guid {
         const PRESENT: [u8; 1] = [1];
 
+        let metadata = Metadata::parse(self.metadata.as_deref());
+        let rule_set = RuleSet::parse(self.rule_set.as_deref());
+
+        // Confluent's hash leaves such members out, so different contents would share it.
+        if metadata.has_unknown_members() || rule_set.has_unknown_members() {
+            return self.former_guid().expect("the content has metadata or rules");
+        }
+
         let mut hash = self.hash_of_schema();
         if has_metadata {
             hash.update(PRESENT);
-            hash.update(Metadata::parse(self.metadata.as_deref()).hashed_bytes());
+            hash.update(metadata.hashed_bytes());
         }
         if has_rule_set {
             hash.update(PRESENT);
-            hash.update(RuleSet::parse(self.rule_set.as_deref()).hashed_bytes());
+            hash.update(rule_set.hashed_bytes());
         }
         Guid(hash.finalize().into())
     }
 
     /// The other GUID that earlier releases gave to content with metadata or rules. Records in
-    /// topics still name it.
+    /// topics still name it. It covers all their JSON, so it also serves where Confluent's is
+    /// ambiguous.
     pub fn former_guid(&self) -> Option<Guid> {
         if self.metadata.is_none() && self.rule_set.is_none() {
             return None;

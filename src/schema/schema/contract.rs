@@ -88,6 +88,10 @@ impl Metadata {
         Value::Object(members).to_string()
     }
 
+    pub(super) fn has_unknown_members(&self) -> bool {
+        self.0.keys().any(|name| !METADATA_MEMBERS.contains(&name.as_str()))
+    }
+
     /// What a GUID covers of it.
     pub(super) fn hashed_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -110,6 +114,14 @@ impl RuleSet {
             rule.entry("mode").or_insert("WRITEREAD".into());
         }
         RuleSet(lists)
+    }
+
+    pub(super) fn has_unknown_members(&self) -> bool {
+        let rules = self.0.values().filter_map(Value::as_array).flatten();
+        let mut of_rules = rules.filter_map(Value::as_object).flat_map(Map::keys);
+
+        self.0.keys().any(|name| !RULE_LISTS.contains(&name.as_str()))
+            || of_rules.any(|name| name != "disabled" && !RULE_MEMBERS.contains(&name.as_str()))
     }
 
     /// What a GUID covers of it.
