@@ -268,7 +268,7 @@ def differences(pairs: dict[int, Json], answers: list[Json], backend: Backend) -
     """Where the backend disagrees with Java's answers."""
     for (seed, pair), java in zip(pairs.items(), answers, strict=True):
         own = backend(pair)
-        if any(is_valid_since_1_12(java[side], own[side]) for side in ("old", "new")):
+        if any(is_refused_only_by_oracle(java[side], own[side]) for side in ("old", "new")):
             continue
         for side in ("old", "new"):
             for difference in text_differences(java[side], own[side]):
@@ -278,10 +278,10 @@ def differences(pairs: dict[int, Json], answers: list[Json], backend: Backend) -
                 yield f"seed {seed}, {verdict}: Java {java.get(verdict)}, the backend {own.get(verdict)}\n  of {pair}"
 
 
-def is_valid_since_1_12(java: Json, own: Json) -> bool:
-    """The oracle has Avro 1.11, in which a union's default is of its first branch, and a type is defined before its use."""
+def is_refused_only_by_oracle(java: Json, own: Json) -> bool:
+    """The oracle checks defaults, which registries need not do. It has Avro 1.11, in which a type is defined before its use."""
     is_accepted = "served" in own and "served" not in java
-    return is_accepted and re.search(r"Invalid default for field .* not a \[|Undefined name|not a defined name", java["error"]) is not None
+    return is_accepted and re.search(r"Invalid default for field|Undefined name|not a defined name", java["error"]) is not None
 
 
 def text_differences(java: Json, own: Json) -> Iterator[str]:

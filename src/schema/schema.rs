@@ -159,8 +159,16 @@ impl Schema {
         each_format!(self, dialect => dialect.check(payload, message, budget))
     }
 
-    pub fn validation_gap(&self) -> Option<&str> {
-        each_format!(self, dialect => dialect.validation_gap())
+    /// What is wrong with a schema that is accepted all the same, as the rest of a sentence about it.
+    pub fn flaw(&self) -> Option<String> {
+        if let Parsed::Avro(avro) = &self.0
+            && let Some(why) = avro.wrong_default()
+        {
+            return Some(format!("has a default that readers cannot use: {why}"));
+        }
+
+        let gap = each_format!(self, dialect => dialect.validation_gap());
+        gap.map(|why| format!("cannot check all records: {why}"))
     }
 
     /// Whether a Protobuf file has a message at these indexes. Other formats have no indexes.

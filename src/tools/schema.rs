@@ -259,6 +259,9 @@ async fn register(
     let id = schemas::register(registry, &file.subject, &content, normalize)
         .await
         .map_err(refused(what))?;
+    if let Some(flaw) = review::flaw(registry, content).await {
+        output::warn(&flaw);
+    }
 
     match output.json {
         true => output.object(&json!({"subject": file.subject, "id": id})),

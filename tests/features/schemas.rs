@@ -102,6 +102,24 @@ fn a_schema_file_is_the_same_however_it_was_saved() {
 }
 
 #[test]
+fn a_wrong_default_and_an_unresolved_ref_are_registered_with_a_warning() {
+    let machine = Machine::with_open_node("");
+    let avro = AVRO.replace(r#""int""#, r#"["null","int"],"default":"none""#);
+    let json_schema = r#"{"properties":{"total":{"$ref":"money.json"}}}"#;
+
+    for (file, text, place) in
+        [("a.avsc", &*avro, "Order.total"), ("j.json", json_schema, "money.json")]
+    {
+        fs::write(machine.path(file), text).unwrap();
+        for command in ["check", "register"] {
+            let finished = machine.try_run(&format!("schema {command} {file} {file}"));
+            assert!(finished.stderr.contains(place), "{}", finished.stderr);
+            finished.succeeds();
+        }
+    }
+}
+
+#[test]
 fn a_topic_validates_ids_or_payloads_or_only_counts() {
     let machine = Machine::with_open_node("");
     machine.run("topic create orders -c confluent.value.schema.validation=true");

@@ -41,7 +41,7 @@ pub struct Review {
     pub is_compatible: bool,
     /// Why not.
     pub messages: Vec<String>,
-    /// Changes that the registry accepts, and that change the meaning of values.
+    /// What the registry accepts: a flaw of the schema, and changes of the meaning of values.
     pub warnings: Vec<String>,
     /// `None` for a new subject.
     pub latest_version: Option<i32>,
@@ -87,6 +87,13 @@ pub fn difference(old: &str, new: &str) -> Vec<Line> {
     lines.collect()
 }
 
+/// A warning about a schema that the registry has accepted. It is only advice, so a schema that
+/// cannot be read here gets none.
+pub async fn flaw(registry: &dyn Registry, content: Content) -> Option<String> {
+    let resolved = with_imports(registry, content).await.ok()?;
+    resolved.parsed()?.flaw().map(|flaw| format!("the schema {flaw}"))
+}
+
 /// Registers nothing. An invalid schema is an error.
 pub async fn check(
     registry: &dyn Registry,
@@ -100,7 +107,7 @@ pub async fn check(
     let mut review = Review {
         is_compatible: verdict["is_compatible"] == true,
         messages: messages.map(str::to_owned).collect(),
-        warnings: Vec::new(),
+        warnings: Vec::from_iter(flaw(registry, content.clone()).await),
         latest_version: None,
         difference: Vec::new(),
     };

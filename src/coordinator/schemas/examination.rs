@@ -33,7 +33,7 @@ pub(super) struct Identity {
     /// Karapace stores a text with sorted keys, and finds it by a text in any order.
     has_sorted_keys: bool,
     /// Not a part of the identity, but found by the same parse.
-    pub validation_gap: Option<String>,
+    pub flaw: Option<String>,
 }
 
 /// The state that an examination has seen. Its result counts only while this is the same.
@@ -88,7 +88,7 @@ impl Identity {
             plain: of_form(Form::Resolved),
             normalized: of_form(Form::ResolvedNormalized),
             has_sorted_keys: resolved.content.has_sorted_keys(),
-            validation_gap: schema.validation_gap().map(str::to_owned),
+            flaw: schema.flaw(),
         })
     }
 }

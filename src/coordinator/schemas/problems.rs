@@ -20,7 +20,7 @@ pub(super) struct Problems {
 }
 
 impl Problems {
-    /// `lists_gaps` adds the schemas that are served in full, but not wholly used by validation.
+    /// `lists_gaps` adds the schemas that are served in full, but have a `Schema::flaw`.
     pub fn of(store: &Store, lists_gaps: bool) -> Problems {
         let mut versions = Vec::new();
         let mut sources = Sources::new();
@@ -51,14 +51,12 @@ impl Problems {
                     version.id
                 )
             };
-            match version.identity(&self.sources).as_ref().map(|identity| &identity.validation_gap) {
+            match version.identity(&self.sources).as_ref().map(|identity| &identity.flaw) {
                 Err(why) => lines.push(format!(
                     "{} is served and found by its text, but cannot be parsed, compared or converted: {why}",
                     named()
                 )),
-                Ok(Some(why)) if self.lists_gaps => {
-                    gaps.push(format!("{} cannot check all records: {why}", named()));
-                }
+                Ok(Some(flaw)) if self.lists_gaps => gaps.push(format!("{} {flaw}", named())),
                 Ok(_) => {}
             }
         }

@@ -401,10 +401,15 @@ fn what_cannot_be_parsed_or_checked_is_listed_as_a_problem() {
         ),
     ];
     let mut leader = Leader::load(records, "");
+    let field = json!({"name": "a", "type": ["null", "int"], "default": "none"});
+    let avro = json!({"type": "record", "name": "R", "fields": [field]});
+    leader.register("unfit", json!({"schema": avro.to_string()}));
+    leader.register("unresolved", json!({"schemaType": "JSON", "schema": r#"{"$ref":"a.json"}"#}));
 
     let lines: Vec<String> = serde_json::from_value(leader.ask(Get, "/problems")).unwrap();
-    assert_eq!(lines.len(), 3, "{lines:?}");
-    for (line, reason) in lines.iter().zip(["editions", "does not exist", "looks ahead"]) {
+    assert_eq!(lines.len(), 5, "{lines:?}");
+    let reasons = ["editions", "does not exist", "looks ahead", "R.a: the default", "a.json"];
+    for (line, reason) in lines.iter().zip(reasons) {
         assert!(line.contains(reason), "{line}");
     }
     assert_eq!(leader.ask(Get, "/problems?skipValidation=true"), json!(lines[..2]));

@@ -32,6 +32,10 @@ pub struct Avro {
 }
 
 impl Avro {
+    pub(super) fn wrong_default(&self) -> Option<&str> {
+        self.schema.wrong_default.as_deref()
+    }
+
     /// `Dialect::decode`, which also tells where the JSON names the branch of a union.
     pub(super) fn decode_with_branches(
         &self,

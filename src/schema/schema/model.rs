@@ -31,7 +31,7 @@ pub struct Import {
 pub enum Strictness {
     /// For a schema that is to be registered.
     New,
-    /// Another registry may have accepted what we refuse, such as a default of the wrong type.
+    /// Another registry may have accepted what we refuse, such as a name with a hyphen.
     Stored,
 }
 

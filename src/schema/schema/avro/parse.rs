@@ -34,6 +34,7 @@ pub(super) fn parse(
         names: BTreeMap::new(),
         root: TypeId(0),
         imported_end: TypeId(0),
+        wrong_default: None,
         size_bytes: 0,
     };
     let mut parser = Parser {
@@ -54,6 +55,7 @@ pub(super) fn parse(
     }
     parser.text_strictness = strictness;
     parser.text(text)?;
+    parser.schema.wrong_default = parser.first_wrong_default();
 
     let mut schema = parser.schema;
     let is_rearranged = !imports.is_empty() || parser.has_forward_uses;
@@ -106,6 +108,9 @@ impl Parser {
         let mut json = Json::parse(checked_text(text)?, Comments::Allowed)?;
         defaults::respell_numbers(&mut json);
 
+        // A reference is a version of its own, and its defaults are reported there.
+        self.unchecked_defaults.clear();
+
         self.schema.size_bytes += size_bytes(&json);
         self.schema.imported_end = TypeId(self.schema.types.len());
         self.schema.root = self.any_type(&json, Scope { space: &Arc::from(""), depth: 0 })?;
@@ -113,10 +118,10 @@ impl Parser {
         if let Some(undefined) = self.awaited.values().min_by_key(|awaited| awaited.id) {
             return Err(undefined.error.clone());
         }
-        self.check_defaults()
+        Ok(())
     }
 
-    fn check_defaults(&mut self) -> Result<(), Invalid> {
+    fn first_wrong_default(&mut self) -> Option<String> {
         let mut check = defaults::Check::new(&self.schema);
         for FieldDefault { open_records, index } in std::mem::take(&mut self.unchecked_defaults) {
             let owner = &self.schema[*open_records.last().expect("a field is in a record")];
@@ -130,16 +135,16 @@ impl Parser {
                 .as_ref()
                 .filter(|default| !check.is_valid(field.type_id, default, &open_records))
             {
-                return Err(Invalid(format!(
+                return Some(format!(
                     "{}.{}: the default {} is no value of {}: change it, or remove it",
                     owner.branch_name(),
                     field.name,
                     quoted(&default.compact()),
                     self.schema.describe(field.type_id)
-                )));
+                ));
             }
         }
-        Ok(())
+        None
     }
 
     fn any_type(&mut self, json: &Json, scope: Scope<'_>) -> Result<TypeId, Invalid> {
@@ -324,7 +329,7 @@ impl Parser {
             let field = self.field(written, name, type_id)?;
             self.path.pop();
 
-            if field.default.is_some() && self.text_strictness == Strictness::New {
+            if field.default.is_some() {
                 let open_records = self.open_records.clone();
                 self.unchecked_defaults
                     .push(FieldDefault { open_records, index: record.fields.len() });

@@ -34,6 +34,8 @@ pub(super) struct Schema {
     pub root: TypeId,
     /// The types before this one come from references.
     pub imported_end: TypeId,
+    /// Describes the first default that is no value of its field. Other registries store it, too.
+    pub wrong_default: Option<String>,
     pub size_bytes: usize,
 }
 

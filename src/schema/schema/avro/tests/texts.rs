@@ -86,10 +86,26 @@ fn an_invalid_schema_is_refused_with_its_place() {
 
 #[test]
 fn a_stored_schema_may_have_odd_names_and_defaults() {
-    for fields in [field("a-b", "'int'"), field("a", "['null','int'],'default':'one'")] {
+    for fields in [
+        field("a-b", "'int'"),
+        field("a", "{'type':'enum','name':'E','symbols':['A'],'default':'B'}"),
+    ] {
         let text = json(&record("R", &fields));
         assert!(Avro::parse(&text, &[], Strictness::New).is_err());
         assert_eq!(Avro::parse(&text, &[], Strictness::Stored).unwrap().text(Form::Served), text);
+    }
+}
+
+#[test]
+fn a_default_that_does_not_fit_is_kept_and_reported_and_never_written() {
+    for wrong in ["['null','int'],'default':'one'", "'int','default':null"] {
+        let text = record("R", &field("a", wrong));
+        let schema = parsed(&text);
+        assert_eq!(schema.text(Form::Normalized), json(&text));
+        assert!(schema.wrong_default().unwrap().starts_with("R.a: the default"));
+
+        assert!(encoded(&schema, "{'a':1}").is_ok());
+        assert!(encoded(&schema, "{}").unwrap_err().0.contains("R.a"));
     }
 }
 
@@ -98,6 +114,7 @@ fn a_default_may_be_of_any_branch_and_a_type_may_precede_its_definition() {
     for union in ["['null','string'],'default':'none'", "['string','null'],'default':null"] {
         let text = record("R", &field("a", union));
         assert_eq!(parsed(&text).text(Form::Served), json(&text));
+        assert_eq!(parsed(&text).wrong_default(), None);
     }
 
     let state = "{'type':'enum','name':'S','symbols':['X']}";
