@@ -178,6 +178,22 @@ fn letters_that_were_restored_under_another_name_go_back_only_with_a_flag() {
 }
 
 #[test]
+fn letters_of_an_earlier_release_are_doubted_under_another_name_too() {
+    let machine = machine_with_backup();
+    machine.run(REDRIVE);
+    machine.pipe("no letter", "produce dlq.jobs").succeeds();
+
+    eventually("a point has the letters", || machine.try_run("backup now").code == Some(0));
+    machine.run(&format!("restore --from {} --topic dlq.jobs --as dlq.old", machine.store()));
+    machine.run("config set --group workers errors.deadletterqueue.topic.name=dlq.old");
+    machine.try_run(REDRIVE).fails(4, "--assume-unsent");
+    assert_eq!(machine.run("consume jobs -e -o 3"), "a\nb\nc\n");
+
+    let other = machine.run("consume dlq.old -e -o 3 --json");
+    assert!(other.contains("no letter") && !other.contains("__dlq"), "{other}");
+}
+
+#[test]
 fn the_journal_of_an_earlier_release_counts_before_and_after_a_restore_of_the_letters() {
     let machine = machine_with_backup();
     let prefix = write_claim(&machine, 3);

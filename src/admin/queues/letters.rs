@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
 use serde::Serialize;
 
 use super::Queue;
@@ -13,6 +14,7 @@ use crate::cluster::PartitionId;
 use crate::options::{self, Resource};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::queue::header;
+use crate::protocol::records::record::{Header, Record};
 use crate::security::acl::{AclFilter, ResourceType};
 use crate::types::Instant;
 use crate::types::cold::ColdCollect;
@@ -70,6 +72,24 @@ pub async fn implied_targets(admin: &Admin, queue: &Queue) -> Result<Option<Vec<
         Err(error) if error.is(ErrorCode::ClusterAuthorizationFailed) => Ok(None),
         described => described.map(|_| None),
     }
+}
+
+/// Prepares a record of `topic` for a topic with another name, and so with another journal.
+///
+/// A letter of Kafka or of an earlier release does not name the topic that it was written to, so a
+/// redrive would take its copy for a new letter. Other records stay as they are.
+pub fn name_first_topic(record: &mut Record, topic: &str) {
+    let has = |name: &str| record.headers.iter().any(|header| header.key == name);
+    let is_letter =
+        [header::GROUP, header::TOPIC, header::PARTITION, header::OFFSET].into_iter().all(has);
+    if !is_letter || has(header::LETTER_TOPIC) {
+        return;
+    }
+
+    let mut headers = record.headers.to_vec();
+    let value = Some(Bytes::copy_from_slice(topic.as_bytes()));
+    headers.push(Header { key: header::LETTER_TOPIC.into(), value });
+    record.headers = headers.into();
 }
 
 impl Letters {

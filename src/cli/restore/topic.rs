@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::slice;
 
+use ottla_admin::queues::letters;
 use ottla_admin::topics::{Creation, NewTopic};
 use ottla_admin::words::plural;
 use ottla_base::types::cold::ColdCollect;
@@ -110,6 +111,7 @@ pub async fn restore(
         let mut writer = TopicWriter {
             producer: Producer::new(client, options),
             topic,
+            stored_name: old,
             bytes_max,
             what,
             records: 0,
@@ -201,6 +203,7 @@ async fn create(
 struct TopicWriter<'a> {
     producer: Producer<TokioEnv>,
     topic: Topic,
+    stored_name: &'a str,
     bytes_max: usize,
     what: &'a str,
     records: usize,
@@ -223,7 +226,11 @@ impl TopicWriter<'_> {
             };
             let codec = batch.codec().map_err(|it| unreadable(&it))?;
             for record in batch.records(DECOMPRESSED_BYTES_MAX) {
-                let record = record.map_err(|it| unreadable(&it))?;
+                let mut record = record.map_err(|it| unreadable(&it))?;
+                if self.stored_name != self.topic.name {
+                    letters::name_first_topic(&mut record, self.stored_name);
+                }
+
                 let (size, timestamp_ms) =
                     (record.size_bytes() + RECORD_OVERHEAD_BYTES, batch.timestamp_ms_of(&record));
                 if !records.is_empty() && bytes + size > self.bytes_max {
