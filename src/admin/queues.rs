@@ -24,6 +24,7 @@ mod logs;
 /// A share group, as its coordinator knows it.
 pub struct Queue {
     pub members: usize,
+    coordinator: i32,
     progress: GroupProgress,
 }
 
@@ -66,6 +67,8 @@ struct Survey<'a> {
     admin: &'a Admin,
     name: &'a str,
     gaps: Vec<Gap>,
+    /// Whether the queue has topics that the user may not describe.
+    has_hidden_topics: bool,
 }
 
 impl Queue {
@@ -79,7 +82,7 @@ impl Queue {
         }
 
         let progress = progress::of_group(admin, &group).await?;
-        Ok(Queue { members: group.members.len(), progress })
+        Ok(Queue { members: group.members.len(), coordinator: group.coordinator, progress })
     }
 
     pub fn topics(&self) -> Vec<String> {
@@ -99,7 +102,7 @@ pub async fn measure(
     let topics = queue.topics();
     let mut logs = Logs::open(admin, &topics, deadline).await?;
 
-    let mut survey = Survey { admin, name, gaps: Vec::new() };
+    let mut survey = Survey { admin, name, gaps: Vec::new(), has_hidden_topics: false };
     let in_flight = survey.in_flight(&queue, &logs).await;
 
     let mut partitions = Vec::new();
@@ -132,6 +135,10 @@ pub async fn measure(
     let others = letters.as_ref().and_then(Letters::count_others);
     counts.dead = counts.dead.zip(others).map(|(own, others)| own + others);
     counts.oldest_ms.take_if(|_| !knows_all_ages);
+    if survey.has_hidden_topics {
+        let refusal = Error::NotAllowed("its totals need Describe on all of them".to_owned());
+        counts = survey.known("some of its topics", Err(refusal)).unwrap_or_default();
+    }
     Ok(Status { members: queue.members, topics, counts, partitions, letters, gaps: survey.gaps })
 }
 
@@ -144,19 +151,22 @@ impl Survey<'_> {
     ) -> BTreeMap<PartitionId, InFlight> {
         let request_data = [IN_FLIGHT_MARK, self.name.as_bytes()].concat().into();
         let request = EnvelopeRequest { request_data, ..EnvelopeRequest::default() };
-        let leaders: BTreeSet<i32> =
-            queue.progress.keys().filter_map(|id| logs.leader(id)).cold_collect();
-        let requests = Vec::from_iter(leaders.into_iter().map(|leader| (leader, request.clone())));
+        let leaders = queue.progress.keys().filter_map(|id| logs.leader(id));
+        let brokers: BTreeSet<i32> = leaders.chain([queue.coordinator]).cold_collect();
+        let requests = Vec::from_iter(brokers.into_iter().map(|broker| (broker, request.clone())));
         let responses = self.admin.call_each(requests).await;
 
         let mut all = BTreeMap::new();
-        for (leader, response) in responses {
-            let what = format!("the locks of broker {leader}, which must be newer than 0.2.0");
+        for (broker, response) in responses {
+            let what = format!("the locks of broker {broker}, which must be newer than 0.2.0");
             let Some(mut held) = self.known(&what, response.and_then(read_in_flight)) else {
                 continue;
             };
 
-            let led = queue.progress.keys().filter(|id| logs.leader(id) == Some(leader));
+            // The coordinator tells of hidden topics by an entry without a name.
+            self.has_hidden_topics |= held.keys().any(|(topic, _)| topic.is_empty());
+
+            let led = queue.progress.keys().filter(|id| logs.leader(id) == Some(broker));
             all.extend(led.map(|id| (id.clone(), held.remove(id).unwrap_or_default())));
         }
         all

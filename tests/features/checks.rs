@@ -21,7 +21,7 @@ fn the_gate_of_a_restart_does_not_wait_for_a_store_that_the_restart_would_fix() 
 }
 
 /// Only one address may connect to broker 2 from now on, and no client has it.
-fn shut_out_of_broker_2(one: &Machine) {
+pub fn shut_out_of_broker_2(one: &Machine) {
     let only_one = "max.connections.per.ip=0 max.connections.per.ip.overrides=127.255.0.1:9";
     one.run(&format!("config set --broker 2 {only_one}"));
     eventually("broker 2 is unreachable", || one.run("cluster describe").contains("unreachable"));
@@ -61,6 +61,31 @@ fn health_fails_for_a_hidden_topic_without_a_leader() {
     assert!(health.stdout.contains("1 partition without a leader, in topics"), "{health:?}");
     assert!(!health.stdout.contains("secret"), "{health:?}");
     health.fails(CHECK_FAILED, "not healthy");
+}
+
+#[test]
+fn a_queue_with_a_hidden_topic_has_no_totals() {
+    const PARTLY_DONE: i32 = 7;
+
+    let machine = Machine::with_open_node(OPEN_ACLS);
+    machine.run("topic create jobs secret");
+    for (group, topic) in
+        [("open", "jobs"), ("mixed", "jobs"), ("mixed", "secret"), ("shut", "secret")]
+    {
+        machine.run(&format!("group seek {group} --share --topic {topic} --to start"));
+    }
+    machine.run("queue list");
+
+    hide(&machine, "secret");
+    machine.run("queue describe open");
+    let listed = machine.try_run("queue list --json");
+    assert_eq!(listed.stdout.matches(r#""locked":null"#).count(), 2, "{listed:?}");
+    assert!(!format!("{listed:?}").contains("secret"), "{listed:?}");
+    listed.fails(PARTLY_DONE, "'shut' is shown without some of its topics");
+
+    let described = machine.try_run("queue describe mixed --json");
+    assert!(described.stdout.contains(r#""locked":0"#), "{described:?}");
+    described.fails(PARTLY_DONE, "need Describe");
 }
 
 #[test]

@@ -2,13 +2,18 @@
 //!
 //! Kafka has no request for them, so this one comes in an Envelope (`protocol/queue`). It acts in nobody else's name:
 //! its sender needs what DescribeShareGroupOffsets needs.
+//!
+//! The group's coordinator adds an entry without a topic if the group has topics that the sender
+//! may not describe. Earlier releases pass over that entry.
 
 use bytes::Bytes;
 
 use crate::api::private_table::PrivateCall;
 use crate::api::{RequestContext, Stage};
+use crate::metadata::authorizer::Access;
 use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
+use crate::protocol::queue::InFlight;
 use crate::protocol::wire::Text;
 use crate::security::acl::Operation;
 
@@ -31,5 +36,18 @@ fn serve(ctx: &RequestContext, body: &[u8]) -> Result<Bytes, ErrorCode> {
 
     let mut all = ctx.broker.share_partitions().in_flight(&group, &ctx.broker.image());
     all.retain(|partition| access.allows_topic(Operation::Describe, &partition.topic));
+    if has_hidden_topic(ctx, &group, &access) {
+        all.push(InFlight::default());
+    }
     Ok(serde_json::to_vec(&all).expect("it has only names and numbers").into())
+}
+
+/// Only the coordinator knows all topics of the group, so any other broker finds none.
+fn has_hidden_topic(ctx: &RequestContext, group: &str, access: &Access) -> bool {
+    let shard = ctx.broker.partition_of_group(group);
+    let partitions = ctx.broker.groups().read(shard, |groups, _| groups.share_partitions(group));
+
+    let image = ctx.broker.image();
+    let mut topics = partitions.into_iter().flatten().filter_map(|(id, _)| image.topic_by_id(id));
+    topics.any(|topic| !access.allows_topic(Operation::Describe, &topic.name))
 }
