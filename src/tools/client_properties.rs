@@ -6,16 +6,17 @@ use std::path::{Path, PathBuf};
 use ottla_config::config::properties::Property;
 use ottla_config::config::variable::VariableError;
 use ottla_config::config::{encoding, properties, variable};
+use ottla_config::security::sasl::jaas::JaasFile;
 
-use self::merge::{canonical, merge};
+use self::merge::canonical;
 use super::failure::Failure;
 use super::session::{self, Flags};
 use super::{config_file, output, profile};
 
-pub mod merge;
+mod merge;
 
 pub const SERVERS: &str = "bootstrap.servers";
-const JAAS_FILE: &str = "java.security.auth.login.config";
+pub const JAAS_FILE: &str = "java.security.auth.login.config";
 /// Keys that only one of the two kinds of files has begin so.
 const OF_LIBRDKAFKA: [&str; 8] = [
     "metadata.broker.list",
@@ -75,6 +76,16 @@ pub fn read(flags: &mut Flags) -> Result<BTreeMap<String, String>, Failure> {
     }
     flags.client_id = found.get("client.id").map(|id| id.trim().to_owned());
     Ok(found)
+}
+
+/// Lays one source over the earlier ones, with the JAAS file that it names.
+pub fn merge(earlier: &mut BTreeMap<String, String>, later: BTreeMap<String, String>) {
+    // The client reads the file again and reports its errors, so a pipe must stay unread here.
+    let path = later.get(JAAS_FILE).map(Path::new).filter(|path| path.is_file());
+    let text = path.and_then(|path| encoding::decode(&config_file::read(path).ok()?).ok());
+    let jaas_file = text.and_then(|text| JaasFile::parse(&text).ok());
+
+    merge::merge(earlier, later, &jaas_file.unwrap_or_default());
 }
 
 /// `-b` and its variable rank above a file. A user who names other brokers on the command line

@@ -16,8 +16,7 @@ use ottla_base::types::cold::ColdSort;
 use ottla_config::config::encoding;
 use serde::Serialize;
 
-use super::client_properties::SERVERS;
-use super::client_properties::merge::merge;
+use super::client_properties::{SERVERS, merge};
 use super::escape::quoted;
 use super::failure::Failure;
 use super::refusal::{CONFLICT, NOT_FOUND, Tally};

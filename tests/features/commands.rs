@@ -159,3 +159,21 @@ fn a_consumer_names_the_records_that_were_deleted_while_it_was_reading() {
     let warning = format!("offsets {} to 5989 of long-0 were deleted", printed - 10);
     assert!(machine.read("piped.err").contains(&warning), "{}", machine.read("piped.err"));
 }
+
+#[test]
+fn the_file_of_a_kafka_tool_replaces_that_of_the_variable_if_it_names_a_cluster() {
+    let mut secure = Machine::with_secure_node();
+    let open = Machine::with_open_node("");
+    secure.variables.push(("OTTLA_COMMAND_CONFIG", "security/admin.properties"));
+    let list = |target: &Machine, file: &str| {
+        fs::write(secure.path("own.conf"), file).unwrap();
+        let flags = format!("--bootstrap-server {} --command-config own.conf", target.address());
+        secure.try_run(&format!("kafka-topics --list {flags}"))
+    };
+
+    list(&secure, "request.timeout.ms=60000").succeeds();
+    list(&secure, "security.protocol=SASL_SSL\nsasl.mechanism=SCRAM-SHA-512")
+        .fails(1, "a username");
+    list(&open, &format!("bootstrap.servers={}", open.address())).succeeds();
+    list(&secure, "java.security.auth.login.config=missing.conf").fails(1, "missing.conf");
+}

@@ -30,6 +30,8 @@ pub struct Machine {
     node: Option<Process>,
     dir: TempDir,
     pub host: String,
+    /// More of the environment of its commands.
+    pub variables: Vec<(&'static str, &'static str)>,
 }
 
 /// A command that has ended.
@@ -51,7 +53,12 @@ pub struct Response {
 impl Machine {
     /// Its node does not run yet.
     pub fn new() -> Machine {
-        Machine { node: None, dir: tempfile::tempdir().unwrap(), host: new_host() }
+        Machine {
+            node: None,
+            dir: tempfile::tempdir().unwrap(),
+            host: new_host(),
+            variables: Vec::new(),
+        }
     }
 
     pub fn with_open_node(flags: &str) -> Machine {
@@ -183,6 +190,7 @@ impl Machine {
             .env_clear()
             .env("OTTLA_BROKERS", self.address())
             .env("XDG_CONFIG_HOME", self.dir.path())
+            .envs(self.variables.iter().copied())
             .stdin(File::open(stream("in")).unwrap())
             .stdout(File::create(stream("out")).unwrap())
             .stderr(File::create(stream("err")).unwrap());

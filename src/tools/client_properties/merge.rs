@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use ottla_config::security::sasl::jaas::{JaasFile, Module};
+
 use super::{JAAS_FILE, SERVERS};
 
 type Properties = BTreeMap<String, String>;
@@ -14,6 +16,7 @@ const JAAS: &str = "sasl.jaas.config";
 const KEYSTORE: &str = "ssl.keystore.location";
 const CLIENT_ID: &str = "sasl.oauthbearer.client.credentials.client.id";
 const CLIENT_SECRET: &str = "sasl.oauthbearer.client.credentials.client.secret";
+const EXTENSIONS: &str = "sasl.oauthbearer.extensions";
 
 /// librdkafka's switch for all checks of a server, and Java's for that of its name.
 const VERIFICATION: &str = "enable.ssl.certificate.verification";
@@ -60,7 +63,8 @@ pub fn canonical(key: &str) -> &str {
 }
 
 /// The result has no synonyms. Where `later` has both keys of a setting, Java's counts.
-pub fn merge(earlier: &mut Properties, mut later: Properties) {
+/// `jaas_file` is the file that `later` names.
+pub fn merge(earlier: &mut Properties, mut later: Properties, jaas_file: &JaasFile) {
     for (synonym, java) in SYNONYMS {
         if let Some(value) = later.remove(synonym) {
             later.entry(java.to_owned()).or_insert(value);
@@ -70,7 +74,34 @@ pub fn merge(earlier: &mut Properties, mut later: Properties) {
     for key in replaced_by(&later) {
         earlier.remove(key);
     }
+    for module in modules_of(&later, jaas_file) {
+        remove_options_of(&module, earlier);
+    }
     earlier.extend(later);
+}
+
+/// A line ranks above a file. The client reports a line that cannot be parsed.
+fn modules_of(source: &Properties, jaas_file: &JaasFile) -> Vec<Module> {
+    match source.get(JAAS).filter(|line| !line.trim().is_empty()) {
+        Some(line) => Vec::from_iter(Module::parse(line).ok()),
+        None => jaas_file.section("KafkaClient").unwrap_or_default().to_vec(),
+    }
+}
+
+/// Removes what `module` sets, because a client would prefer the keys.
+fn remove_options_of(module: &Module, earlier: &mut Properties) {
+    for (option, key) in JAAS_OPTIONS {
+        if module.prefixed(option).next().is_some() {
+            earlier.remove(key);
+        }
+    }
+
+    if let Some(list) = earlier.get_mut(EXTENSIONS) {
+        let is_replaced = |pair: &str| {
+            module.prefixed("extension_").any(|(name, _)| pair.split('=').next() == Some(name))
+        };
+        *list = Vec::from_iter(list.trim().split(',').filter(|pair| !is_replaced(pair))).join(",");
+    }
 }
 
 fn replaced_by(later: &Properties) -> Vec<&'static str> {
@@ -86,23 +117,28 @@ fn replaced_by(later: &Properties) -> Vec<&'static str> {
     if later.get(IDENTIFICATION).is_some_and(|name| name.trim().eq_ignore_ascii_case("https")) {
         replaced.push(VERIFICATION);
     }
-    if let Some(module) = later.get(JAAS) {
-        let given = JAAS_OPTIONS.into_iter().filter(|(option, _)| module.contains(option));
-        replaced.extend(given.map(|(_, key)| key));
-    }
     replaced
 }
 
 #[cfg(test)]
 mod tests {
+    use ottla_config::security::sasl::credentials::{Credentials, TokenSource};
+
     use super::*;
+
+    const BEARER: &str =
+        "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required";
 
     /// Each source is a list of `KEY=VALUE`, and so is the result.
     fn merged(sources: &[&str]) -> String {
         let mut all = Properties::new();
         for source in sources {
             let pairs = source.split(' ').map(|pair| pair.split_once('=').unwrap());
-            merge(&mut all, pairs.map(|(key, value)| (key.into(), value.into())).collect());
+            merge(
+                &mut all,
+                pairs.map(|(key, value)| (key.into(), value.into())).collect(),
+                &JaasFile::default(),
+            );
         }
         Vec::from_iter(all.iter().map(|(key, value)| format!("{key}={value}"))).join(" ")
     }
@@ -125,12 +161,66 @@ mod tests {
             ("ssl.certificate.pem=old ssl.key.pem=old", "ssl.keystore.location=new"),
             ("sasl.jaas.config=old", "sasl.password=new sasl.username=new"),
             ("java.security.auth.login.config=old", "sasl.kerberos.principal=new"),
-            ("sasl.oauthbearer.client.id=old", "sasl.jaas.config=clientId=new"),
-            ("sasl.username=old", "sasl.jaas.config=username=new"),
-            ("https.ca.location=old", "sasl.jaas.config=ssl.truststore.location=new"),
         ] {
             assert_eq!(merged(&[earlier, later]), later);
         }
+    }
+
+    fn source(pairs: &[(&str, &str)]) -> Properties {
+        pairs.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect()
+    }
+
+    /// What a client logs in with. `file` is the JAAS file of a source that names one.
+    fn token_source(sources: [&Properties; 2], file: &JaasFile) -> TokenSource {
+        let url = ("sasl.oauthbearer.token.endpoint.url", "file:token");
+        let mut all = source(&[("sasl.mechanism", "OAUTHBEARER"), url]);
+        let no_file = JaasFile::default();
+        for later in sources {
+            let named = if later.contains_key(JAAS_FILE) { file } else { &no_file };
+            merge(&mut all, later.clone(), named);
+        }
+
+        match Credentials::of_client(&all, file).unwrap() {
+            Credentials::Bearer(source) => source,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn of_oauth_keys_and_a_module_in_a_line_or_a_file_the_later_wins() {
+        let keys = source(&[
+            (CLIENT_ID, "keys"),
+            (CLIENT_SECRET, "keys"),
+            ("sasl.oauthbearer.scope", "keys"),
+            ("https.ca.location", "keys"),
+            (EXTENSIONS, "both=keys,listed=keys"),
+        ]);
+        let line = format!(
+            r#"{BEARER} clientId=module clientSecret=module ssl.truststore.location="module"
+            extension_both=module extension_scope=module;"#
+        );
+        let file = JaasFile::parse(&format!("KafkaClient {{ {line} }};")).unwrap();
+
+        for module in [source(&[(JAAS, &line)]), source(&[(JAAS_FILE, "jaas.conf")])] {
+            for (sources, later) in [([&keys, &module], "module"), ([&module, &keys], "keys")] {
+                let used = token_source(sources, &file);
+                assert_eq!([used.client_id.as_str(), used.client_secret.expose_text()], [later; 2]);
+                assert_eq!(Vec::from_iter(used.https.into_values()), [later]);
+                assert_eq!(used.scope.as_deref(), Some("keys"));
+
+                let extensions = [("both", later), ("listed", "keys"), ("scope", "module")];
+                assert_eq!(used.extensions, source(&extensions));
+            }
+        }
+    }
+
+    #[test]
+    fn a_later_module_replaces_the_key_of_its_user() {
+        let mut all = source(&[("sasl.username", "old")]);
+        let later = source(&[(JAAS, "PlainLoginModule required username=new;")]);
+        merge(&mut all, later.clone(), &JaasFile::default());
+
+        assert_eq!(all, later);
     }
 
     #[test]

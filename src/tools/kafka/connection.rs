@@ -17,7 +17,8 @@ use ottla_protocol::wire::{Request, Text};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::error::{Error, fail};
-use super::properties::Properties;
+use super::properties::{ClientProperties, Properties};
+use crate::client_properties::JAAS_FILE;
 use crate::output;
 use crate::session::{self, Flags};
 
@@ -34,7 +35,8 @@ const PROPAGATION_PAUSE: Duration = Duration::from_millis(5);
 pub const CONTROLLERS: i8 = 2;
 
 /// The beginnings of the keys that `session` reads.
-const SESSION_KEYS: [&str; 5] = ["client.id", "config.providers", "sasl.", "security.", "ssl."];
+const SESSION_KEYS: [&str; 7] =
+    ["client.id", "config.providers", "https.ca.location", JAAS_FILE, "sasl.", "security.", "ssl."];
 
 /// The flags of the administrative tools.
 #[derive(Args, Clone, Debug)]
@@ -52,7 +54,7 @@ impl AdminFlags {
     /// `controllers` is the value of `--bootstrap-controller`. The file is often shared with producers and
     /// consumers, so its other properties are no mistake.
     pub fn connection(&self, controllers: Option<&String>) -> Result<Connection, Error> {
-        let mut properties = Properties::of_client(self.command_config.as_deref(), &[])?;
+        let mut properties = ClientProperties::load(self.command_config.as_deref(), &[])?;
         let servers = controllers.or(self.bootstrap_server.as_ref());
         let mut connection = Connection::new(servers, &mut properties)?;
         connection.is_to_controllers = controllers.is_some();
@@ -71,14 +73,19 @@ pub struct Connection {
     servers: String,
     pub is_to_controllers: bool,
     session_properties: Properties,
+    file_names_cluster: bool,
     pub request_timeout_ms: u64,
     /// How long to wait for the first response. Scripts run a tool to wait for a broker that is starting.
     pub wait: Duration,
 }
 
 impl Connection {
-    /// Takes its keys out of `properties`.
-    pub fn new(servers: Option<&String>, properties: &mut Properties) -> Result<Connection, Error> {
+    /// Takes its keys out of `client`.
+    pub fn new(
+        servers: Option<&String>,
+        client: &mut ClientProperties,
+    ) -> Result<Connection, Error> {
+        let properties = &mut client.all;
         let in_file = properties.take("bootstrap.servers");
         let Some(servers) = servers.cloned().or(in_file) else {
             return fail("--bootstrap-server must be specified");
@@ -91,8 +98,16 @@ impl Connection {
             servers,
             is_to_controllers: false,
             session_properties: Properties(of_session),
+            file_names_cluster: client.file_names_cluster,
             request_timeout_ms: request_timeout_ms.unwrap_or(REQUEST_TIMEOUT_MS),
             wait: Duration::from_millis(wait_ms.unwrap_or(API_TIMEOUT_MS)),
+        })
+    }
+
+    /// Whether the user has named this `HOST:PORT`.
+    pub fn names(&self, address: &str) -> bool {
+        session::brokers(self.servers.trim_end_matches(',')).is_ok_and(|named| {
+            named.addresses.iter().any(|(host, port)| format_address(host, *port) == address)
         })
     }
 
@@ -144,10 +159,14 @@ impl Connection {
         ];
         let properties = self.session_properties.0.iter();
         words.extend(properties.map(|(key, value)| format!("-X{key}={value}")));
-        let parsed = SessionFlags::try_parse_from(words).map_err(|error| {
+        let mut parsed = SessionFlags::try_parse_from(words).map_err(|error| {
             let text = error.to_string();
             Error::Other(text.lines().next().unwrap_or_default().replacen("error: ", "", 1))
         })?;
+
+        // The parser has taken this file from the variable, whose login may be for another cluster.
+        parsed.flags.command_config.take_if(|_| self.file_names_cluster);
+
         let mut done = None;
         session::run(&parsed.flags, async |session| {
             done = Some(command(session.client).await);

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use self::formatter::Formatter;
 use super::connection::{Brokers, Connection, is_temporary};
 use super::error::{Error, fail};
-use super::properties::{Properties, invalid};
+use super::properties::{ClientProperties, Properties, invalid};
 use super::{arguments, java, print};
 use crate::consume::warn_of_missed;
 use crate::output;
@@ -171,11 +171,11 @@ fn reset_position(text: &str) -> Result<Position, Error> {
 pub fn run(matches: &ArgMatches) -> Result<(), Error> {
     let arguments: Arguments = arguments(matches);
     let formatter = Formatter::new(&arguments.format)?;
-    let mut all =
-        Properties::of_client(arguments.command_config.as_deref(), &arguments.command_property)?;
-    let connection = Connection::new(arguments.bootstrap_server.as_ref(), &mut all)?
+    let mut properties =
+        ClientProperties::load(arguments.command_config.as_deref(), &arguments.command_property)?;
+    let connection = Connection::new(arguments.bootstrap_server.as_ref(), &mut properties)?
         .with_default_client_id("console-consumer");
-    let settings = arguments.settings(all)?;
+    let settings = arguments.settings(properties.all)?;
     connection.open(async |client| {
         let mut stop = StopSignals::listen()
             .or_else(|error| fail(format!("signals cannot be caught: {error}")))?;

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep};
 use self::lines::{Line, LineFormat};
 use super::connection::{Connection, is_temporary};
 use super::error::{Error, fail};
-use super::properties::Properties;
+use super::properties::{ClientProperties, Properties};
 use super::{arguments, plain, print};
 use crate::output;
 
@@ -121,9 +121,10 @@ struct Settings {
 }
 
 impl Arguments {
-    fn properties(&self) -> Result<Properties, Error> {
-        let mut all =
-            Properties::of_client(self.command_config.as_deref(), &self.command_property)?;
+    fn properties(&self) -> Result<ClientProperties, Error> {
+        let mut client =
+            ClientProperties::load(self.command_config.as_deref(), &self.command_property)?;
+        let all = &mut client.all;
         all.set("compression.type", self.compression_codec.as_ref());
         all.set("acks", self.request_required_acks.as_ref());
         all.set("batch.size", self.batch_size);
@@ -135,7 +136,7 @@ impl Arguments {
         all.set("linger.ms", self.timeout);
         all.set("buffer.memory", self.max_memory_bytes);
         all.set("send.buffer.bytes", self.socket_buffer_size);
-        Ok(all)
+        Ok(client)
     }
 }
 
@@ -185,7 +186,7 @@ pub fn run(matches: &ArgMatches) -> Result<(), Error> {
     let mut properties = arguments.properties()?;
     let mut connection = Connection::new(arguments.bootstrap_server.as_ref(), &mut properties)?
         .with_default_client_id("console-producer");
-    let settings = Settings::new(properties, arguments.sync)?;
+    let settings = Settings::new(properties.all, arguments.sync)?;
     connection.wait = settings.block_max;
     let has_prompt = io::stdin().is_terminal() && io::stdout().is_terminal();
     let prompt = || if has_prompt { print(b">") } else { Ok(()) };

@@ -9,7 +9,7 @@ use std::str::FromStr;
 use ottla_config::config::{encoding, properties};
 
 use super::error::{Error, fail};
-use crate::client_properties::merge::merge;
+use crate::client_properties::{SERVERS, merge};
 use crate::escape::quoted;
 use crate::output;
 
@@ -17,6 +17,25 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 
 #[derive(Clone, Default)]
 pub struct Properties(pub BTreeMap<String, String>);
+
+/// The properties of a client, which have several keys for some settings.
+pub struct ClientProperties {
+    pub all: Properties,
+    /// Whether the file names brokers or a protocol. Any other file only tunes the client.
+    pub file_names_cluster: bool,
+}
+
+impl ClientProperties {
+    /// The flags override the file.
+    pub fn load(file: Option<&Path>, flags: &[String]) -> Result<ClientProperties, Error> {
+        let mut all = BTreeMap::new();
+        merge(&mut all, Properties::load(file, &[])?.0);
+        let file_names_cluster = all.contains_key(SERVERS) || all.contains_key("security.protocol");
+
+        merge(&mut all, Properties::load(None, flags)?.0);
+        Ok(ClientProperties { all: Properties(all), file_names_cluster })
+    }
+}
 
 impl Properties {
     /// The flags override the file.
@@ -33,14 +52,6 @@ impl Properties {
             };
             all.insert(key.to_owned(), value.to_owned());
         }
-        Ok(Properties(all))
-    }
-
-    /// As `load`, for the properties of a client, which have several keys for some settings.
-    pub fn of_client(file: Option<&Path>, flags: &[String]) -> Result<Properties, Error> {
-        let mut all = BTreeMap::new();
-        merge(&mut all, Properties::load(file, &[])?.0);
-        merge(&mut all, Properties::load(None, flags)?.0);
         Ok(Properties(all))
     }
 

@@ -149,16 +149,17 @@ impl TokenSource {
                 "a login needs a clientId and a clientSecret there",
             ));
         }
+
+        // A key ranks above the option of a module, as it does for the client and the scope.
         let listed = lookup.text("sasl.oauthbearer.extensions").unwrap_or_default().split(',');
-        let extensions = listed.filter_map(|pair| pair.split_once('='));
-        let extensions =
-            extensions.chain(module.into_iter().flat_map(|it| it.prefixed("extension_")));
+        let of_module = module.into_iter().flat_map(|module| module.prefixed("extension_"));
+        let extensions = of_module.chain(listed.filter_map(|pair| pair.split_once('=')));
         let mut https = https_options(module);
-        https.extend(
-            lookup
-                .text("https.ca.location")
-                .map(|it| ("ssl.ca.location".to_owned(), it.to_owned())),
-        );
+        if let Some(path) = lookup.text("https.ca.location") {
+            https.retain(|key, _| !key.starts_with("ssl.truststore."));
+            https.insert("ssl.ca.location".to_owned(), path.to_owned());
+        }
+
         Ok(TokenSource {
             url: url.to_owned(),
             client_id: id.unwrap_or_default().to_owned(),
