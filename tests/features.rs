@@ -6,6 +6,7 @@ mod backup;
 mod checks;
 mod commands;
 mod console;
+mod kafka_tools;
 mod metrics;
 mod queues;
 mod quotas;

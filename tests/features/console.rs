@@ -118,7 +118,7 @@ fn a_search_with_a_limit_goes_on_while_records_remain_and_one_with_a_page_size_e
 }
 
 /// Joins a classic group alone, and as its leader takes these partitions.
-fn assign(machine: &Machine, group: &str, topic: &str, partitions: u32) {
+pub fn assign(machine: &Machine, group: &str, topic: &str, partitions: u32) {
     let mut wire = machine.connect();
     let protocols = vec![JoinGroupRequestProtocol { name: "range".into(), ..Default::default() }];
     let join = JoinGroupRequest {

@@ -7,9 +7,10 @@ use ottla_protocol::messages::api_versions_request::ApiVersionsRequest;
 use ottla_protocol::messages::api_versions_response::ApiVersion;
 use ottla_protocol::wire::Text;
 
-use super::connection::AdminFlags;
-use super::error::{Error, check};
+use super::connection::{AdminFlags, Connection};
+use super::error::{Error, check, fail};
 use super::{arguments, plain, print_line};
+use crate::output;
 
 #[derive(Args, Debug)]
 #[command(about = "Print the API versions of each broker, with the flags of Kafka's tool.")]
@@ -22,10 +23,11 @@ pub fn run(matches: &ArgMatches) -> Result<(), Error> {
     let arguments: Arguments = arguments(matches);
 
     // Unlike the other tools, it does not wait for a broker that is starting.
-    arguments.flags.connection(None)?.open(async |client| print_brokers(&Admin::new(&client)).await)
+    let connection = arguments.flags.connection(None)?;
+    connection.open(async |client| print_brokers(&Admin::new(&client), &connection).await)
 }
 
-async fn print_brokers(admin: &Admin) -> Result<(), Error> {
+async fn print_brokers(admin: &Admin, connection: &Connection) -> Result<(), Error> {
     let brokers = cluster::describe(admin).await?.brokers;
     let request = ApiVersionsRequest {
         client_software_name: Text::new("ottla"),
@@ -35,20 +37,38 @@ async fn print_brokers(admin: &Admin) -> Result<(), Error> {
     let requests = cluster::active(&brokers).map(|node| (node, request.clone())).collect();
     let mut responses = admin.call_each::<ApiVersionsRequest>(requests).await;
 
+    let mut has_answer = false;
+    let mut failed = Vec::new();
     for broker in &brokers {
         let Some(response) = responses.remove(&broker.id) else { continue };
         let served = response
             .map_err(Error::from)
             .and_then(|response| check(response.error_code, None).map(|()| response.api_keys));
+        has_answer |= served.is_ok();
         let versions = match served {
             Ok(served) => format!("(\n\t{}\n)", lines(&served).join(",\n\t")),
-            Err(error) => format!("ERROR: {}", error.with_class()),
+            Err(error) => {
+                failed.push(broker);
+                format!("ERROR: {}", error.with_class())
+            }
         };
 
         let rack = broker.rack.as_deref().unwrap_or("null");
         let node =
             plain(&format!("{} (id: {} rack: {rack} isFenced: false)", broker.address, broker.id));
         print_line(&format!("{node} -> {versions}"))?;
+    }
+
+    if !has_answer {
+        return fail("no broker answers at its advertised address");
+    }
+    for broker in failed {
+        let problem = format!("the versions of broker {} are unknown", broker.id);
+        if connection.names(&broker.address) {
+            return fail(problem);
+        }
+        // One dead broker must not fail the health checks of the others, and have them restarted.
+        output::warn(&problem);
     }
     Ok(())
 }

@@ -165,8 +165,9 @@ pub fn run(matches: &ArgMatches) -> Result<(), Error> {
     });
     let Err(error @ (Error::Refused { .. } | Error::Other(_))) = &done else { return done };
     print_error(&format!("Executing consumer group command failed due to {}", error.with_class()))?;
-    // Kafka's tool exits with 0 after any of these. Scripts rely on that for what does not exist.
-    match error.is(ErrorCode::GroupIdNotFound) || error.is(ErrorCode::UnknownTopicOrPartition) {
+    // Kafka's tool exits with 0 after any of these. Scripts rely on that for a group that does not
+    // exist, which is the whole answer only if they have asked about no other.
+    match arguments.describe && arguments.group.len() == 1 && error.is(ErrorCode::GroupIdNotFound) {
         true => Ok(()),
         false => Err(Error::Reported),
     }
@@ -286,15 +287,10 @@ async fn delete(admin: &Admin, groups: &[String]) -> Result<(), Error> {
     exit_after(failed.iter().map(|(_, error)| error))
 }
 
-/// Success after the errors that are about the state of a group, as in Kafka's tool.
+/// Success if all that was not deleted does not exist. Kafka's tool exits with 0 after any error.
 fn exit_after<'a>(mut errors: impl Iterator<Item = &'a Error>) -> Result<(), Error> {
-    let of_state = [
-        ErrorCode::GroupIdNotFound,
-        ErrorCode::NonEmptyGroup,
-        ErrorCode::GroupSubscribedToTopic,
-        ErrorCode::UnknownTopicOrPartition,
-    ];
-    match errors.all(|error| of_state.iter().any(|code| error.is(*code))) {
+    let of_absence = [ErrorCode::GroupIdNotFound, ErrorCode::UnknownTopicOrPartition];
+    match errors.all(|error| of_absence.iter().any(|code| error.is(*code))) {
         true => Ok(()),
         false => Err(Error::Reported),
     }

@@ -39,6 +39,7 @@ pub async fn describe(
         groups.push(group);
     }
 
+    let mut without_end = None;
     for group in &groups {
         let name = plain(&group.name);
         match group.state.as_str() {
@@ -51,13 +52,24 @@ pub async fn describe(
         // The two streams often go to one terminal or file.
         output::finish();
         let table = match view {
-            View::Offsets => offsets(&lag::of_group(admin, &group.name).await?, is_verbose),
+            View::Offsets => {
+                let measured = lag::of_group(admin, &group.name).await?;
+                if let Some((topic, row)) = measured.partitions().find(|(_, row)| row.end.is_none())
+                {
+                    without_end = Some(format!("{topic}-{}", row.index));
+                }
+                offsets(&measured, is_verbose)
+            }
             View::Members => Some(members(group, is_verbose)),
             View::State => Some(state(admin, group, is_verbose).await?),
         };
         table.map_or(Ok(()), |table| print_line(&format!("\n{table}")))?;
     }
-    Ok(())
+
+    // A script that sums the column LAG takes a dash for 0.
+    let Some(partition) = without_end else { return Ok(()) };
+    output::warn(&format!("some log end offsets are unknown: no leader of {partition} answers"));
+    Err(Error::Reported)
 }
 
 /// `None` if the group has neither offsets nor assignments.
@@ -72,12 +84,6 @@ fn offsets(measured: &GroupLag, is_verbose: bool) -> Option<String> {
     let assigned = members.into_iter().flat_map(|member| member.partitions());
     let mut rows = Vec::from_iter(assigned.filter_map(|id| all.get_key_value(&id)));
     rows.extend(all.iter().filter(|(_, row)| measured.owner(row).is_none()));
-
-    if let Some(((topic, index), _)) = rows.iter().find(|(_, row)| row.end.is_none()) {
-        output::warn(&format!(
-            "some log end offsets are unknown: no leader of {topic}-{index} answers"
-        ));
-    }
 
     let mut table = Table::new(&rows);
     table.growing("GROUP", 15, |_| measured.group.name.clone());

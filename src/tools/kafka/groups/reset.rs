@@ -100,6 +100,14 @@ pub struct Plan {
     exports: bool,
     /// CSV has no column for the group then.
     is_of_one_group: bool,
+    is_of_all_groups: bool,
+}
+
+struct Row<'a> {
+    group: &'a str,
+    topic: String,
+    index: i32,
+    offset: i64,
 }
 
 impl Reset {
@@ -129,14 +137,26 @@ impl Reset {
             executes: self.execute,
             exports: self.export,
             is_of_one_group: only_group.is_some(),
+            is_of_all_groups: arguments.all_groups,
         })
     }
 }
 
 impl Plan {
+    /// Fails if a group is not reset, after it has reset the others.
     pub async fn run(&self, admin: &Admin, groups: &[String]) -> Result<(), Error> {
         let mut rows = Vec::new();
+        let mut outcome = Ok(());
         for name in groups {
+            if matches!(&self.target, Target::File(file) if !file.contains_key(name)) {
+                print_error(&format!("No reset plan for group {} found", plain(name)))?;
+                // With --all-groups it is the file that chooses the groups.
+                if !self.is_of_all_groups {
+                    outcome = Err(Error::Reported);
+                }
+                continue;
+            }
+
             let group = reset::group_or_new(admin, name, Kind::Classic).await?;
             // A streams group commits like a group of consumers.
             if group.kind != Kind::Streams {
@@ -149,6 +169,7 @@ impl Plan {
                     plain(name),
                     group.state
                 ))?;
+                outcome = Err(Error::Reported);
                 continue;
             }
 
@@ -157,14 +178,22 @@ impl Plan {
             if self.executes && !offsets.is_empty() {
                 progress::set(admin, &group, &offsets).await?;
             }
-            rows.extend(
-                offsets.into_iter().map(|((topic, index), offset)| (name, topic, index, offset)),
-            );
+            rows.extend(offsets.into_iter().map(|((topic, index), offset)| Row {
+                group: name,
+                topic,
+                index,
+                offset,
+            }));
         }
 
+        let printed = self.print(groups, &rows);
+        outcome.and(printed)
+    }
+
+    fn print(&self, groups: &[String], rows: &[Row<'_>]) -> Result<(), Error> {
         if self.exports {
             let lines =
-                rows.iter().map(|(group, topic, index, offset)| match self.is_of_one_group {
+                rows.iter().map(|Row { group, topic, index, offset }| match self.is_of_one_group {
                     true => format!("{},{index},{offset}\n", csv_field(topic)),
                     false => {
                         format!("{},{},{index},{offset}\n", csv_field(group), csv_field(topic))
@@ -175,13 +204,13 @@ impl Plan {
         if groups.is_empty() {
             return print_line("");
         }
-        let mut table = Table::new(&rows);
+        let mut table = Table::new(rows);
         let width =
             groups.iter().map(|group| super::table::width(&plain(group))).fold(15, usize::max);
-        table.column("GROUP", width, |row| row.0.clone());
-        table.growing("TOPIC", 15, |row| row.1.clone());
-        table.column("PARTITION", 10, |row| row.2.to_string());
-        table.column("NEW-OFFSET", 0, |row| row.3.to_string());
+        table.column("GROUP", width, |row| row.group.to_owned());
+        table.growing("TOPIC", 15, |row| row.topic.clone());
+        table.column("PARTITION", 10, |row| row.index.to_string());
+        table.column("NEW-OFFSET", 0, |row| row.offset.to_string());
         print_line(&format!("\n{}", table.text()))
     }
 
@@ -193,10 +222,7 @@ impl Plan {
         commits: &GroupProgress,
     ) -> Result<BTreeSet<PartitionId>, Error> {
         if let Target::File(file) = &self.target {
-            if !file.contains_key(group) {
-                print_error(&format!("No reset plan for group {} found", plain(group)))?;
-            }
-            return Ok(file.get(group).into_iter().flat_map(Offsets::keys).cloned().cold_collect());
+            return Ok(file[group].keys().cloned().cold_collect());
         }
         if self.selections.is_empty() {
             return Ok(commits.keys().cloned().cold_collect());
