@@ -307,7 +307,7 @@ fn schemas_that_differ_only_in_their_metadata_or_rules_are_each_found_by_their_g
     for team in ["billing", "sales"] {
         for mut value in [
             with("metadata", json!({"team": team})),
-            with("ruleSet", json!({"team": team})),
+            with("ruleSet", json!({"owner": team})),
             with("ruleSet", json!({"domainRules": [{"name": "check", "team": team}]})),
         ] {
             value["id"] = (records.len() + 1).into();
