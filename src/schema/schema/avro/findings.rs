@@ -103,6 +103,11 @@ impl Wording<'_> {
             Defect::OtherSize { reader: own_size, writer: written_size } => {
                 format!("{own} has {own_size} bytes in {reader}, and {written_size} in {writer}")
             }
+            Defect::NoDefault(field) if field.default.is_some() => {
+                format!(
+                    "the default does not fit the field in {reader}, and {writer} does not write it"
+                )
+            }
             Defect::NoDefault(_) => {
                 format!("the field has no default in {reader}, and {writer} does not write it")
             }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use super::defaults;
 use super::types::{Enum, Field, Kind, Name, Record, Schema, Type, TypeId};
 use crate::schema::model::COMPARISON_STEPS_MAX;
 
@@ -59,6 +60,7 @@ pub(super) fn resolve<'a>(
         pairs: Vec::new(),
         places: BTreeMap::new(),
         unions: BTreeMap::new(),
+        defaults: defaults::Check::new(reader),
         steps: 0,
     };
     resolver.place_of(reader.root, writer.root);
@@ -74,6 +76,8 @@ pub(super) fn resolve<'a>(
 }
 
 struct Resolver<'a> {
+    /// Checks the reader's defaults. One that does not fit is stored, but fills no missing field.
+    defaults: defaults::Check<'a>,
     reader: &'a Schema,
     writer: &'a Schema,
     pairs: Vec<Pair<'a>>,
@@ -196,8 +200,10 @@ impl<'a> Resolver<'a> {
                 Some(source) => {
                     self.add_part(place, field.type_id, source.type_id, Some(&field.name))?
                 }
-                None if field.default.is_some() => {}
-                None => self.pairs[place].defects.push(Defect::NoDefault(field)),
+                None => match &field.default {
+                    Some(default) if self.defaults.is_valid(field.type_id, default, &[]) => {}
+                    _ => self.pairs[place].defects.push(Defect::NoDefault(field)),
+                },
             }
         }
         Ok(())

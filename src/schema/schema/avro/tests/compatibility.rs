@@ -101,3 +101,12 @@ fn another_logical_type_or_scale_passes_with_a_doubt() {
     assert_eq!(paths, ["R.price", "R.at"]);
     assert_eq!(schema(12, 2, "millis").doubts(&old, ROLES), []);
 }
+
+#[test]
+fn a_default_that_does_not_fit_fills_no_missing_field() {
+    let unfit = record("R", &field("b", "'int','default':null"));
+    assert_eq!(findings(&unfit, &unfit), []);
+
+    let found = findings(&unfit, &record("R", ""));
+    assert!(found[0].problem.contains("does not fit"), "{found:?}");
+}
