@@ -157,7 +157,7 @@ impl<'a> Reader<'a> {
         let siblings = self.sources[self.current.0].place.value;
         let has_old_tuples = self.draft() < Draft::V2020_12;
         match self.keyword {
-            "$ref" | "$dynamicRef" | "$recursiveRef" => self.reference(node, text(value)?),
+            "$ref" | "$dynamicRef" | "$recursiveRef" => self.reference(node, text(value)?)?,
             "allOf" => node.all_of.extend(self.list(value)?),
             "anyOf" | "oneOf" if value.as_array().is_some_and(Vec::is_empty) => {
                 return Err("must have at least one subschema".to_owned());
@@ -203,13 +203,17 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    fn reference(&mut self, node: &mut Node, reference: &'a str) {
+    fn reference(&mut self, node: &mut Node, reference: &'a str) -> Result<(), Problem> {
         let from = self.sources[self.current.0].place;
         let mut place = match self.index.resolve(from, reference) {
             Some(Target::Place(place)) => place,
             Some(Target::Metaschema(draft)) => {
                 node.rules.metaschema = Some(draft);
-                return;
+                return Ok(());
+            }
+            // No other document can supply this target, so it is a typo that would admit anything.
+            None if reference.starts_with('#') => {
+                return Err(format!("names {}, which is not found: correct it", quoted(reference)));
             }
             // Other registries fetch it, or leave that to their clients.
             None => {
@@ -222,7 +226,7 @@ impl<'a> Reader<'a> {
                     "names {}, which is not in the schema and not among the references",
                     quoted(reference)
                 ));
-                return;
+                return Ok(());
             }
         };
 
@@ -237,6 +241,7 @@ impl<'a> Reader<'a> {
             origin: Origin::Reference(reference),
             depth: 0,
         }));
+        Ok(())
     }
 
     fn dependencies(&mut self, node: &mut Node, value: &'a Value) -> Result<(), Problem> {

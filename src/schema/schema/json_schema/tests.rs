@@ -85,6 +85,7 @@ fn a_stored_schema_with_a_defect_prints_and_compares_and_says_why_it_cannot_vali
         (json!({"type": "text"}), "must name JSON types"),
         (json!({"minLength": -1}), "not negative"),
         (json!({"items": 3}), "must be an object"),
+        (json!({"$ref": "#/definitions/missing"}), "not found"),
         (json!({"$ref": "#"}), "leads back to itself"),
     ];
     for (text, reason) in cases {
@@ -104,7 +105,6 @@ fn what_only_validation_needs_is_accepted_and_leaves_records_unchecked() {
         (json!({"$schema": "http://example.com/self-describing/1-0-0#"}), "$schema"),
         (json!({"$ref": "https://example.com/name.json"}), "not among the references"),
         (json!({"$ref": "../missing.json#/a"}), "not among the references"),
-        (json!({"not": {"$ref": "#/definitions/missing"}}), "not in the schema"),
         (json!({"pattern": "^(?!x)"}), "looks ahead"),
         (json!({"pattern": r"^\p{Alnum}+$"}), "not supported"),
         (json!({"pattern": r"\Q(a\E"}), "as Java does"),
