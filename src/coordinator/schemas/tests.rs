@@ -488,3 +488,18 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_rule_set_with_enable_at_keeps_the_guid_of_its_rules() {
+    let guid = |rule_set: Value| {
+        let mut leader = Leader::load(Vec::new(), "");
+        leader.register("a", json!({"schema": "\"int\"", "ruleSet": rule_set}));
+        leader.ask(Get, "/schemas")[0]["guid"].as_str().unwrap().to_owned()
+    };
+    let rules = json!([{"name": "check", "type": "CEL"}]);
+
+    assert_eq!(
+        guid(json!({"domainRules": rules, "enableAt": "ALL"})),
+        guid(json!({"domainRules": rules}))
+    );
+}

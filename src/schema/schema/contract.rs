@@ -120,7 +120,7 @@ impl RuleSet {
         let rules = self.0.values().filter_map(Value::as_array).flatten();
         let mut of_rules = rules.filter_map(Value::as_object).flat_map(Map::keys);
 
-        self.0.keys().any(|name| !RULE_LISTS.contains(&name.as_str()))
+        self.0.keys().any(|name| name != "enableAt" && !RULE_LISTS.contains(&name.as_str()))
             || of_rules.any(|name| name != "disabled" && !RULE_MEMBERS.contains(&name.as_str()))
     }
 
