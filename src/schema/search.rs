@@ -62,6 +62,8 @@ enum Cause {
     /// Names the key or the value.
     NotJson(&'static str),
     NotBoolean,
+    /// The filter holds only for the JSON as it is shown.
+    NeedsBranchNames,
     Failed(Box<ExecutionError>),
 }
 
@@ -203,15 +205,31 @@ impl Query {
             return Ok(Verdict::Match(None));
         }
         self.work.0.store(0, Ordering::Relaxed);
+        let fields = Fields::new(&self.slots, candidate, branches, &self.work);
+        let mut verdict = self.judge(&fields);
+
+        // Neither a match nor a miss is safe then: a negation holds for the shown form by accident.
+        if matches!(verdict, Verdict::NoMatch) && fields.may_expect_branches() {
+            let none = RecordBranches::default();
+            let as_shown = Fields::new(&self.slots, candidate, &none, &self.work);
+            if matches!(self.judge(&as_shown), Verdict::Match(_)) {
+                verdict = Verdict::Skipped(Skip(Cause::NeedsBranchNames));
+            }
+        }
+
+        let Candidate { partition, offset, .. } = candidate;
+        if self.work.charge(0) { Ok(verdict) } else { Err(TooCostly { partition, offset }) }
+    }
+
+    fn judge(&self, fields: &Fields<'_>) -> Verdict {
         let (work, iteration_cost) = (&self.work, self.iteration_cost);
-        let fields = Fields::new(&self.slots, candidate, branches, work);
         let is_exhausted = || !work.charge(iteration_cost.unwrap_or(0));
         let mut scope = self.functions.new_inner_scope();
-        scope.set_variable_resolver(&fields);
+        scope.set_variable_resolver(fields);
         if iteration_cost.is_some() {
             scope.set_interrupt(&is_exhausted);
         }
-        let verdict = match self.filter.as_ref().map(|filter| Value::resolve(filter, &scope)) {
+        match self.filter.as_ref().map(|filter| Value::resolve(filter, &scope)) {
             None | Some(Ok(Value::Bool(true))) => {
                 let group = self.count_by.as_ref().map(|it| Value::resolve(it, &scope));
                 Verdict::Match(group.and_then(Result::ok).map(|value| group_name(&value)))
@@ -222,9 +240,7 @@ impl Query {
                 (None, Ok(_)) => Verdict::Skipped(Skip(Cause::NotBoolean)),
                 (None, Err(error)) => Verdict::Skipped(Skip(Cause::Failed(Box::new(error)))),
             },
-        };
-        let Candidate { partition, offset, .. } = candidate;
-        if work.charge(0) { Ok(verdict) } else { Err(TooCostly { partition, offset }) }
+        }
     }
 
     /// The crate's own messages have debug output of whole values.
@@ -232,6 +248,10 @@ impl Query {
         let error = match &skip.0 {
             Cause::NotJson(part) => return format!("the {part} is no JSON"),
             Cause::NotBoolean => return "the filter is neither true nor false".into(),
+            Cause::NeedsBranchNames => {
+                return "the filter matches only with the name of a union's branch, which text and \
+                        whole objects lack: ask for it with \"NAME\" in FIELD".into();
+            }
             Cause::Failed(error) => error,
         };
         let text = match &**error {

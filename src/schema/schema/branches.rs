@@ -57,11 +57,11 @@ impl Branches {
         self.0.iter().map(|branch| branch.name(json))
     }
 
-    /// The JSON in which each value stands alone, unless `keeps` holds for the name of its branch.
-    pub(crate) fn strip(&self, json: &[u8], keeps: impl Fn(&str) -> bool) -> Vec<u8> {
+    /// The JSON in which each value stands alone.
+    pub(crate) fn strip(&self, json: &[u8]) -> Vec<u8> {
         // JSON has no raw zero, so a zero can mark the bytes that go.
         let mut stripped = json.to_vec();
-        for branch in self.0.iter().filter(|branch| !keeps(branch.name(json))) {
+        for branch in &self.0 {
             stripped[branch.start as usize..branch.value_start as usize].fill(0);
             stripped[branch.closing_brace as usize] = 0;
         }

@@ -89,7 +89,6 @@ impl Compiler {
     pub fn compile(&mut self, text: &str) -> Result<IdedExpr, InvalidExpression> {
         let mut expression = syntax::parse(text)?;
         self.cost += text.len();
-        self.slots.spelled.add(text);
         self.rewrite(&mut expression, 0)?;
         Ok(expression)
     }
@@ -121,6 +120,8 @@ impl Compiler {
             node.expr = replacement;
             return Ok(());
         }
+        self.note_names(&node.expr);
+
         let depth = depth + 1;
         match &mut node.expr {
             Expr::Literal(_) | Expr::Ident(_) => Ok(()),
@@ -152,6 +153,25 @@ impl Compiler {
         }
     }
 
+    /// Notes how an expression that is no path may name the branch of a union.
+    fn note_names(&mut self, expression: &Expr) {
+        let name = match expression {
+            Expr::Select(select) => Some(select.field.as_str()),
+            Expr::Call(call) if call.func_name == operators::IN => {
+                call.args.first().and_then(literal)
+            }
+            Expr::Call(call) if call.func_name == operators::INDEX => {
+                call.args.last().and_then(literal)
+            }
+            _ => None,
+        };
+        if let Some(name) = name {
+            self.slots.spelled.add(name);
+        }
+
+        self.slots.quotes_json |= matches!(expression, Expr::Map(_));
+    }
+
     /// What replaces `node`, if it is a variable or a path into one.
     fn variable(&mut self, node: &IdedExpr) -> Result<Option<Expr>, InvalidExpression> {
         let (path, is_test) = match &node.expr {
@@ -166,6 +186,7 @@ impl Compiler {
         };
         if self.loop_variables.iter().any(|it| it == name) {
             self.cost += NODE_COST * fields.len();
+            fields.iter().for_each(|field| self.slots.spelled.add(field));
             let (func_name, args) = (CHARGE.into(), vec![node.clone()]);
             return Ok(Some(Expr::Call(CallExpr { func_name, target: None, args })));
         }
@@ -201,6 +222,7 @@ impl Compiler {
         if fields.len() > usize::from(DEPTH_MAX) {
             return invalid(format!("the expression nests deeper than {DEPTH_MAX} levels"));
         }
+        self.slots.quotes_json |= matches!(slot, Slot::Text);
         Ok(Some(Expr::Ident(self.slots.add(slot, is_test))))
     }
 

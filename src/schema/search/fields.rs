@@ -51,6 +51,8 @@ pub(super) struct Slots {
     value: Wanted,
     key: Wanted,
     pub spelled: Spelled,
+    /// An expression reads `text`, or writes an object. The user may have copied what is shown.
+    pub quotes_json: bool,
 }
 
 /// A tree of the wanted fields of a JSON text.
@@ -281,6 +283,14 @@ impl<'a> Fields<'a> {
             }
         }
         Some(found)
+    }
+
+    /// Whether the query may be written for the JSON as it is shown, with the names of its branches.
+    pub fn may_expect_branches(&self) -> bool {
+        let parts = [Part::Key, Part::Value].into_iter().filter_map(|part| self.unions(part));
+        let mut names = parts.flat_map(|unions| unions.branches.names(unions.json));
+
+        names.any(|name| self.slots.quotes_json || self.slots.spelled.has_branch(name))
     }
 
     /// `None` if the part is null.

@@ -1,6 +1,6 @@
 //! How an expression reads the values of Avro unions that are shown with the name of their branch.
 //!
-//! **Invariant.** An expression that spells no name of a branch has the same result as if no value
+//! **Invariant.** An expression that asks for no name of a branch has the same result as if no value
 //! had one. Whether a value has a name depends on the value, so `value.l == 7` could not rely on it.
 
 use std::collections::BTreeSet;
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::protocol::records::record::Record;
 use crate::schema::branches::{Branches, RecordBranches};
 
-/// The words of a query's expressions, but for the names of functions.
+/// The names that a query looks up in whole objects: by `in`, by an index, or in a loop.
 #[derive(Default)]
 pub(super) struct Spelled(BTreeSet<String>);
 
@@ -23,14 +23,12 @@ pub(super) struct Unions<'a> {
 }
 
 impl Spelled {
-    pub fn add(&mut self, expression: &str) {
-        let words = expression.split_inclusive(ends_word).filter(|word| !word.ends_with('('));
-        self.0.extend(words.map(|word| word.trim_end_matches(ends_word).to_owned()));
+    pub fn add(&mut self, name: &str) {
+        self.0.insert(name.to_owned());
     }
 
-    /// The namespace of the branch does not count.
     pub fn has_branch(&self, name: &str) -> bool {
-        name.rsplit(ends_word).next().is_some_and(|simple| self.0.contains(simple))
+        self.0.contains(name)
     }
 }
 
@@ -40,14 +38,14 @@ impl Unions<'_> {
         self.branches.has_name_at(self.json, name)
     }
 
-    /// The text with only those names of branches that the query spells.
+    /// The text without any name of a branch.
     pub fn text(self) -> Vec<u8> {
-        self.branches.strip(self.json, |name| self.spelled.has_branch(name))
+        self.branches.strip(self.json)
     }
 
-    /// The text without any name of a branch. A string loses its quotes.
+    /// The same text, but a string loses its quotes.
     pub fn content(self) -> Vec<u8> {
-        let json = self.branches.strip(self.json, |_| false);
+        let json = self.text();
         serde_json::from_slice::<String>(&json).map_or(json, String::into_bytes)
     }
 }
@@ -59,15 +57,11 @@ pub(super) fn without_names(record: &Record, branches: &RecordBranches) -> Optio
     }
 
     let strip = |part: &Option<Bytes>, branches: &Branches| {
-        part.as_ref().map(|json| Bytes::from(branches.strip(json, |_| false)))
+        part.as_ref().map(|json| Bytes::from(branches.strip(json)))
     };
     let key = strip(&record.key, &branches.key);
     let value = strip(&record.value, &branches.value);
     Some(Record { key, value, ..record.clone() })
-}
-
-fn ends_word(letter: char) -> bool {
-    !letter.is_alphanumeric() && letter != '_'
 }
 
 #[cfg(test)]
@@ -94,7 +88,7 @@ mod tests {
 
     /// The record has this JSON as its key and its value. The console decodes only the wanted
     /// fields, and the command line all of them.
-    fn assert_matches(json: &str, filter: &str) {
+    fn verdicts(json: &str, filter: &str) -> [Verdict; 2] {
         let content = Content { text: SCHEMA.into(), ..Content::default() };
         let resolved = Resolved::new(content, Vec::new());
         let payload = resolved.schema().unwrap().encode(json, None).unwrap().payload;
@@ -106,14 +100,47 @@ mod tests {
 
         let mut query = Query::compile(Some(filter), None, 0).unwrap();
         let all = Wanted { key: Some(Selection::All), value: Some(Selection::All) };
-        for wanted in [query.wanted(), all] {
+        [query.wanted(), all].map(|wanted| {
             let visible = decoder.for_filter("t", &stored, &wanted).unwrap().unwrap();
             let record = &visible.record;
             let candidate =
                 Candidate { topic: "t", partition: 0, offset: 0, timestamp_ms: 0, record };
 
-            let verdict = query.evaluate_decoded(candidate, &visible.branches);
-            assert!(matches!(verdict, Ok(Verdict::Match(_))), "{filter}: {verdict:?}");
+            query.evaluate_decoded(candidate, &visible.branches).unwrap()
+        })
+    }
+
+    fn assert_matches(json: &str, filter: &str) {
+        for verdict in verdicts(json, filter) {
+            assert!(matches!(verdict, Verdict::Match(_)), "{filter}: {verdict:?}");
+        }
+    }
+
+    #[test]
+    fn a_word_in_one_test_changes_no_other_test() {
+        for filter in [
+            "value.event == {'order': 1} && value.event['shop.Paid'].order == 1",
+            "size(value.event) == 1 && topic != 'shop.Paid'",
+            r#"text.contains('"l":7') && topic != 'long'"#,
+        ] {
+            assert_matches(ROW, filter);
+        }
+    }
+
+    #[test]
+    fn a_record_that_matches_only_as_it_is_shown_is_not_missed_silently() {
+        for filter in [
+            "text.contains('Paid')",
+            "value.l == {'long': 7}",
+            "'shop.Paid' in value.event && size(value.event) == 1",
+        ] {
+            for verdict in verdicts(ROW, filter) {
+                assert!(matches!(verdict, Verdict::Skipped(_)), "{filter}: {verdict:?}");
+            }
+        }
+
+        for filter in ["text.contains('Refunded')", "value.l != 7"] {
+            assert!(matches!(verdicts(ROW, filter), [Verdict::NoMatch, Verdict::NoMatch]));
         }
     }
 
@@ -147,7 +174,6 @@ mod tests {
             "'shop.Paid' in value.event && !('Lost' in value.event) && value.event.order == 1",
             "value.all.filter(event, has(event.Lost)).map(event, event.order) == [2]",
             "value.all[1]['shop.Paid'].order == 4",
-            "text.contains('Paid') && value.l == 7",
             "paid",
         ] {
             assert_matches(ROW, filter);
