@@ -161,7 +161,7 @@ fn a_consumer_names_the_records_that_were_deleted_while_it_was_reading() {
 }
 
 #[test]
-fn the_file_of_a_kafka_tool_replaces_that_of_the_variable_if_it_names_a_cluster() {
+fn the_file_of_a_kafka_tool_replaces_that_of_the_variable_if_it_names_a_protocol() {
     let mut secure = Machine::with_secure_node();
     let open = Machine::with_open_node("");
     secure.variables.push(("OTTLA_COMMAND_CONFIG", "security/admin.properties"));
@@ -174,6 +174,7 @@ fn the_file_of_a_kafka_tool_replaces_that_of_the_variable_if_it_names_a_cluster(
     list(&secure, "request.timeout.ms=60000").succeeds();
     list(&secure, "security.protocol=SASL_SSL\nsasl.mechanism=SCRAM-SHA-512")
         .fails(1, "a username");
-    list(&open, &format!("bootstrap.servers={}", open.address())).succeeds();
+    list(&secure, &format!("bootstrap.servers={}", secure.address())).succeeds();
+    list(&open, "security.protocol=PLAINTEXT").succeeds();
     list(&secure, "java.security.auth.login.config=missing.conf").fails(1, "missing.conf");
 }

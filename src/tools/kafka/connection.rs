@@ -73,7 +73,7 @@ pub struct Connection {
     servers: String,
     pub is_to_controllers: bool,
     session_properties: Properties,
-    file_names_cluster: bool,
+    file_names_protocol: bool,
     pub request_timeout_ms: u64,
     /// How long to wait for the first response. Scripts run a tool to wait for a broker that is starting.
     pub wait: Duration,
@@ -98,7 +98,7 @@ impl Connection {
             servers,
             is_to_controllers: false,
             session_properties: Properties(of_session),
-            file_names_cluster: client.file_names_cluster,
+            file_names_protocol: client.file_names_protocol,
             request_timeout_ms: request_timeout_ms.unwrap_or(REQUEST_TIMEOUT_MS),
             wait: Duration::from_millis(wait_ms.unwrap_or(API_TIMEOUT_MS)),
         })
@@ -165,7 +165,7 @@ impl Connection {
         })?;
 
         // The parser has taken this file from the variable, whose login may be for another cluster.
-        parsed.flags.command_config.take_if(|_| self.file_names_cluster);
+        parsed.flags.command_config.take_if(|_| self.file_names_protocol);
 
         let mut done = None;
         session::run(&parsed.flags, async |session| {

@@ -9,7 +9,7 @@ use std::str::FromStr;
 use ottla_config::config::{encoding, properties};
 
 use super::error::{Error, fail};
-use crate::client_properties::{SERVERS, merge};
+use crate::client_properties::merge;
 use crate::escape::quoted;
 use crate::output;
 
@@ -21,8 +21,8 @@ pub struct Properties(pub BTreeMap<String, String>);
 /// The properties of a client, which have several keys for some settings.
 pub struct ClientProperties {
     pub all: Properties,
-    /// Whether the file names brokers or a protocol. Any other file only tunes the client.
-    pub file_names_cluster: bool,
+    /// Whether the file names a protocol. Any other file must not turn TLS off by its silence.
+    pub file_names_protocol: bool,
 }
 
 impl ClientProperties {
@@ -30,10 +30,10 @@ impl ClientProperties {
     pub fn load(file: Option<&Path>, flags: &[String]) -> Result<ClientProperties, Error> {
         let mut all = BTreeMap::new();
         merge(&mut all, Properties::load(file, &[])?.0);
-        let file_names_cluster = all.contains_key(SERVERS) || all.contains_key("security.protocol");
+        let file_names_protocol = all.contains_key("security.protocol");
 
         merge(&mut all, Properties::load(None, flags)?.0);
-        Ok(ClientProperties { all: Properties(all), file_names_cluster })
+        Ok(ClientProperties { all: Properties(all), file_names_protocol })
     }
 }
 
