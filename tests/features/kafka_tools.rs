@@ -21,12 +21,14 @@ fn a_group_that_is_not_reset_deleted_or_described_fails_the_tool() {
     }
     assign(&machine, "busy", "orders", 1);
     fs::write(machine.path("plan.csv"), "idle,orders,0,0").unwrap();
+    fs::write(machine.path("absent.csv"), "absent,orders,0,0").unwrap();
 
     let reset = "--reset-offsets --execute";
     for (flags, reason) in [
         (format!("{reset} --all-groups --all-topics --to-latest"), "'busy' is inactive"),
         (format!("{reset} --group idle --topic orders:0,7 --to-earliest"), "do not exist"),
         (format!("{reset} --group other --from-file plan.csv"), "No reset plan"),
+        (format!("{reset} --all-groups --from-file absent.csv"), "absent of the plan"),
         ("--delete --group busy".to_owned(), "not empty"),
         ("--delete-offsets --group busy --topic orders".to_owned(), "subscribed"),
         ("--describe --group idle --group other".to_owned(), "not found"),
@@ -37,6 +39,8 @@ fn a_group_that_is_not_reset_deleted_or_described_fails_the_tool() {
     assert!(machine.run("group lag idle --json").contains(r#""committed":1"#));
 
     groups(&machine, &format!("{reset} --all-groups --from-file plan.csv")).succeeds();
+    groups(&machine, &format!("{reset} --group typo --all-topics --to-earliest"))
+        .fails(0, "no offsets");
     groups(&machine, "--delete --group other").succeeds();
     groups(&machine, "--describe --group other").succeeds();
 }

@@ -175,6 +175,9 @@ impl Plan {
 
             let commits = progress::of_group(admin, &group).await?;
             let offsets = self.offsets(admin, name, &commits).await?;
+            if offsets.is_empty() && !self.is_of_all_groups {
+                output::warn(&format!("group '{}' has no offsets to reset", plain(name)));
+            }
             if self.executes && !offsets.is_empty() {
                 progress::set(admin, &group, &offsets).await?;
             }
@@ -184,6 +187,16 @@ impl Plan {
                 index,
                 offset,
             }));
+        }
+
+        if let Target::File(file) = &self.target
+            && self.is_of_all_groups
+        {
+            for name in file.keys().filter(|name| !groups.contains(name)) {
+                let remedy = "name it with --group to create it";
+                print_error(&format!("Group {} of the plan was not found: {remedy}", plain(name)))?;
+                outcome = Err(Error::Reported);
+            }
         }
 
         let printed = self.print(groups, &rows);
