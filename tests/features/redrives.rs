@@ -271,3 +271,17 @@ fn the_letters_of_a_topic_without_offsets_count_as_dead() {
 
     assert!(machine.run("queue list --json").contains(r#""dead":2,"#));
 }
+
+#[test]
+fn a_letter_at_the_size_limit_is_restored_under_another_name() {
+    let machine = machine_with_backup();
+    let options = "errors.deadletterqueue.group.enable=true max.message.bytes=1000";
+    machine.run(&format!("config set --topic dlq.jobs {options}"));
+    let value = "x".repeat(825);
+    machine.pipe(&value, &letter("jobs", 0)).succeeds();
+
+    eventually("a point has the letters", || machine.try_run("backup now").code == Some(0));
+    machine.run(&format!("restore --from {} --topic dlq.jobs --as dlq.old", machine.store()));
+
+    assert_eq!(machine.run("consume dlq.old -e -o 3").trim_end(), value);
+}

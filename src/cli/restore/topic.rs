@@ -37,6 +37,9 @@ const BATCH_BYTES_MAX: usize = 256 << 10;
 /// What a record may grow by in another batch.
 const RECORD_OVERHEAD_BYTES: usize = 80;
 
+/// What `letters::name_first_topic` adds at most: a header with the name of a topic.
+const LETTER_HEADER_BYTES_MAX: i32 = 320;
+
 /// With these the old records are neither refused, stamped again, nor deleted at once.
 const OPTIONS: [(&str, &str); 3] = [
     ("retention.ms", "-1"),
@@ -79,19 +82,9 @@ pub async fn restore(
 ) -> Result<(), Failure> {
     let what = &format!("topic {new} cannot be restored");
     let stored = reader.image.topic(old).expect("the point was chosen for it");
-    let overrides = reader
-        .image
-        .config(&ConfigResource::topic(old))
-        .iter()
-        .map(|(name, value)| (&**name, &**value));
-    let mut options: BTreeMap<_, _> =
-        overrides.filter(|it| !it.0.ends_with(".throttled.replicas")).chain(OPTIONS).cold_collect();
-    // The registry may have lost the schemas, too, and has no subject of the new name.
-    for name in OF_TOPICS.iter().map(|option| option.name) {
-        if options.remove(name).is_some() {
-            output::warn(&format!("topic {new} is restored without its option {name}"));
-        }
-    }
+    let mut options = stored_options(reader, old, new);
+    let raised_limit = limit_for_renamed_letters(&options).filter(|_| old != new);
+    options.extend(raised_limit.as_deref().map(|limit| ("max.message.bytes", limit)));
     create(&mut session, new, stored, &options).await.map_err(|error| not_created(what, error))?;
     let Session { mut client, mut output, timeout, .. } = session;
     let bytes_max = options
@@ -144,6 +137,32 @@ pub async fn restore(
     let restored = format!("{} of {}", plural(records, "record"), name_of(id));
     output.text(&format!("Restored {restored} into topic {new}, with retention.ms=-1."))?;
     fail_if_any(&missing)
+}
+
+/// The options that the topic `old` had, as far as they suit its copy `new`.
+fn stored_options<'a>(reader: &'a PointReader, old: &str, new: &str) -> BTreeMap<&'a str, &'a str> {
+    let overrides = reader.image.config(&ConfigResource::topic(old)).iter();
+    let mut options: BTreeMap<_, _> = overrides
+        .map(|(name, value)| (&**name, &**value))
+        .filter(|(name, _)| !name.ends_with(".throttled.replicas"))
+        .chain(OPTIONS)
+        .cold_collect();
+
+    // The registry may have lost the schemas, too, and has no subject of the new name.
+    for name in OF_TOPICS.iter().map(|option| option.name) {
+        if options.remove(name).is_some() {
+            output::warn(&format!("topic {new} is restored without its option {name}"));
+        }
+    }
+    options
+}
+
+/// A topic of dead letters with a `max.message.bytes` of its own needs room for one more header.
+fn limit_for_renamed_letters(options: &BTreeMap<&str, &str>) -> Option<String> {
+    options.get("errors.deadletterqueue.group.enable")?;
+    let limit: i32 = options.get("max.message.bytes")?.trim().parse().ok()?;
+
+    Some(limit.saturating_add(LETTER_HEADER_BYTES_MAX).to_string())
 }
 
 /// A topic that exists must not pass for the result of an earlier run.
