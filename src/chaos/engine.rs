@@ -19,20 +19,24 @@ use tokio::signal::unix::{SignalKind, signal};
 use self::input::InputFlags;
 use self::plan::{Comparison, Plan, Promise, Setup};
 use self::report::Destinations;
+use self::schema_flags::SchemaFlags;
 use self::search::Search;
 
 mod baseline;
+mod coverage;
 mod explanation;
 pub mod hazards;
 mod input;
 mod letters;
 pub mod members;
 pub mod narration;
+mod paths;
 mod plan;
 pub mod processes;
 mod progress;
 mod report;
 mod run;
+mod schema_flags;
 mod search;
 mod seeds;
 mod shrink;
@@ -65,6 +69,8 @@ pub enum Command {
 pub struct RunArguments {
     #[command(flatten)]
     input: InputFlags,
+    #[command(flatten)]
+    schemas: SchemaFlags,
     /// A topic that the program writes to; may be repeated
     #[arg(long, value_name = "TOPIC", required_unless_present = "check")]
     output: Vec<String>,
@@ -101,19 +107,22 @@ pub struct RunArguments {
     /// The port of the first of three brokers, for a program with a fixed address [default: free ports]
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
+    /// The password of a program that logs in with SCRAM; saved plans have it. PLAIN and OAUTHBEARER need no flag
+    #[arg(long, value_name = "TEXT")]
+    scram_password: Option<String>,
     /// Set an option on all brokers, by Kafka's name
     #[arg(short = 'D', value_name = "KEY=VALUE")]
     define: Vec<String>,
     /// The first seed
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u32,
-    /// The number of seeds. The first violation ends the search
-    #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    seeds: u32,
+    /// The number of seeds. The first violation ends the search, and a pass also needs the seeds that try each write and commit [default: 20, and more for further topics]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    seeds: Option<u32>,
     /// Some seeds feed records twice, as a producer without idempotence may
     #[arg(long, requires = "input")]
     duplicate_input: bool,
-    /// The longest outage. A delivery failure is only tested if the client gives up sooner
+    /// The longest time for which requests fail
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
     outage: Duration,
     /// A run without progress for this long has stalled
@@ -146,9 +155,12 @@ pub struct ReplayArguments {
 
 #[derive(Args, Debug)]
 struct Common {
-    /// How often a failed plan is replayed
-    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1000))]
-    replays: u32,
+    /// A field of the outputs that may differ from the run without faults, such as value.host; may be repeated
+    #[arg(long, value_name = "FIELD")]
+    ignore_field: Vec<String>,
+    /// How often a failed plan is replayed [default: 5, or 1 after a stall]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
+    replays: Option<u32>,
     #[command(flatten)]
     destinations: Destinations,
 }
@@ -231,6 +243,10 @@ async fn search(env: TokioEnv, arguments: &RunArguments) -> Result<(), Failure> 
         reset: arguments.reset.clone(),
         check: arguments.check.clone(),
         patience_ms: arguments.patience.as_millis().try_into().unwrap_or(u64::MAX),
+        ignored_fields: arguments.common.ignore_field.clone(),
+        scram_password: arguments.scram_password.clone(),
+        schemas: arguments.schemas.read()?,
+        decodes_records: true,
         waves,
     };
     let choices =
@@ -239,10 +255,10 @@ async fn search(env: TokioEnv, arguments: &RunArguments) -> Result<(), Failure> 
     arguments.common.destinations.check()?;
     report::check_directory(&arguments.save_dir)?;
 
-    let first = u64::from(arguments.seed);
     let search = Search {
         env,
-        seeds: first..first + u64::from(arguments.seeds),
+        first_seed: arguments.seed.into(),
+        seeds: arguments.seeds,
         choices,
         shrink_time: arguments.shrink_time,
         replays: arguments.common.replays,
@@ -256,6 +272,7 @@ async fn replay(env: TokioEnv, arguments: &ReplayArguments) -> Result<(), Failur
     if !arguments.command.is_empty() {
         plan.setup.command = arguments.command.clone();
     }
+    plan.setup.ignored_fields.extend(arguments.common.ignore_field.iter().cloned());
     arguments.common.destinations.check()?;
 
     let report = search::replay(&env, plan, &arguments.plan, arguments.common.replays).await?;

@@ -21,6 +21,12 @@ pub struct Fault {
 pub struct Trigger {
     pub moment: Moment,
     pub point: Point,
+    /// The topic that is written or committed, or one that the transaction writes to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub topic: Option<String>,
+    /// The group that commits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
     /// The id of the input record that is fetched or committed. Other points wait until it was fetched.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub input: Option<String>,
@@ -72,6 +78,9 @@ pub enum Action {
     Late,
     /// Answers each such request with an error that says that nothing was done.
     Refuse,
+    /// Answers each write to the trigger's topic, or without one each write, as Kafka does after
+    /// the removal of an ACL. No client retries that, whatever its timeouts are.
+    Deny,
     /// Answers each such request with an error that leaves the outcome open.
     TimeOut,
     /// Each fetch returns one batch.
@@ -107,9 +116,20 @@ pub enum Until {
     RetrySucceeds,
 }
 
+impl Trigger {
+    /// The first exchange at this point, whatever its content is.
+    pub fn any(moment: Moment, point: Point) -> Trigger {
+        Trigger { moment, point, topic: None, group: None, input: None, output: None, sample: None }
+    }
+}
+
 impl Action {
     pub fn holds_frame(self) -> bool {
-        !matches!(self, Action::Refuse | Action::TimeOut | Action::Trickle | Action::Throttle)
+        !self.gives_errors() && !matches!(self, Action::Trickle | Action::Throttle)
+    }
+
+    pub fn gives_errors(self) -> bool {
+        matches!(self, Action::Refuse | Action::Deny | Action::TimeOut)
     }
 
     pub fn signals_process(self) -> bool {
@@ -151,7 +171,14 @@ impl Fault {
             _ if !is_write && moment == Moment::Request => {
                 Err("a fetch or an assignment is only known by its response")
             }
-            Action::Refuse if moment == Moment::Response => {
+            _ if !is_write && self.when.topic.is_some() => {
+                Err("a fetch or an assignment takes no topic")
+            }
+            _ if point != Point::Commit && self.when.group.is_some() => {
+                Err("only a commit has a group")
+            }
+            Action::Deny if point != Point::Produce => Err("only a Produce request can be denied"),
+            Action::Refuse | Action::Deny if moment == Moment::Response => {
                 Err("a request that has succeeded cannot be refused")
             }
             Action::Refuse | Action::TimeOut if !is_write => Err("only writes get errors"),
@@ -205,7 +232,7 @@ pub fn draw_sampled(draw: &mut dyn FnMut() -> u64) -> Fault {
         };
 
         let sample = Some(Sample { salt, one_in: ONE_IN });
-        let when = Trigger { moment, point, input: None, output: None, sample };
+        let when = Trigger { sample, ..Trigger::any(moment, point) };
         let fault = Fault { action, when, until, limit_ms: LIMITS_MS[below(LIMITS_MS.len())] };
         if fault.check().is_ok() {
             return fault;

@@ -37,6 +37,8 @@ pub struct Step {
 pub enum Event {
     /// The first request of a connection that is not ApiVersions.
     Connected,
+    /// The proxy has refused a login, for this reason.
+    LoginRefused(&'static str),
     /// The client has sent it.
     Sent(Arc<Call>),
     /// The broker has reported its success. A retry that the broker has recognized counts, too.
@@ -165,6 +167,15 @@ impl Call {
             | Call::Commit(Commit { place, .. })
             | Call::Acknowledge(Acknowledge { place, .. }) => Some(place),
             Call::EndTransaction { .. } => None,
+        }
+    }
+
+    pub fn group(&self) -> Option<&str> {
+        match self {
+            Call::Commit(Commit { group, .. }) | Call::Acknowledge(Acknowledge { group, .. }) => {
+                Some(group)
+            }
+            Call::Produce(_) | Call::EndTransaction { .. } => None,
         }
     }
 

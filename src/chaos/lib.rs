@@ -6,7 +6,7 @@
 //! # Invariants
 //!
 //! - The proxy says nothing that Kafka could not: a refused request is not forwarded, no success is
-//!   invented, and responses keep their order.
+//!   invented but that of a login, and responses keep their order.
 //! - No crate of the broker depends on this one, so no option of a broker reaches it.
 //! - No process of the user's program outlives its owner (`engine/processes`).
 //!
@@ -15,15 +15,18 @@
 //! ## A frame
 //!
 //! 1. `relay` moves the frames over `Env`, and `traffic` reads them into the events of `history`.
+//!    A record gets its id from `ids`, after `decoding` by what `schemas` has looked up.
 //! 2. The pure `proxy` decides about each frame. `fault` says what can be done, and when.
-//! 3. `rewrite` makes the only frames that come from the proxy itself.
+//! 3. `rewrite` and `login` make the only frames that come from the proxy itself.
 //!
 //! ## A search
 //!
 //! 1. `engine/search` first runs the program without faults, which gives the `engine/baseline`.
 //! 2. `engine/seeds` chooses the faults of each seed, and `engine/run` carries that `engine/plan`
-//!    out on a fresh `engine/testbed`.
-//! 3. `engine/verdict` compares the outputs with the baseline.
+//!    out on a fresh `engine/testbed`. The first seeds fill the table of `engine/coverage`, which
+//!    has a row for each of the program's `engine/paths`.
+//! 3. `engine/verdict` compares the outputs with the baseline. `engine/search/trial` adds a run
+//!    where one is not enough to accuse the program.
 //! 4. After a violation `engine/shrink` proposes smaller plans, `engine/explanation` follows the
 //!    first wrong record, and `engine/report` prints the result.
 
@@ -36,12 +39,15 @@ use ottla_client::client;
 use ottla_protocol as protocol;
 use ottla_schema::search;
 
+mod decoding;
 #[cfg(feature = "engine")]
 pub mod engine;
 pub mod fault;
 pub mod history;
 pub mod ids;
+mod login;
 pub mod proxy;
 pub mod relay;
 mod rewrite;
+mod schemas;
 mod traffic;

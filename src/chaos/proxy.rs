@@ -3,17 +3,20 @@
 //! Frames are without their length. One fault is active at a time, because faults mask each other. As in Kafka, a
 //! request that is held also holds the later ones of its connection.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_schema::schema::content::SchemaKey;
+use ottla_schema::schema::decoder::Source;
 
 use self::armed::{Active, Armed};
 use super::fault::{Action, Fault, Moment, Until};
 use super::history::{Call, Cause, Event, Place, ProcessNumber, Reply, Step};
 use super::ids::Ids;
-use super::rewrite::{error_response, fetch_one_batch};
+use super::login::{Login, LoginReply, Logins};
+use super::rewrite::{Split, error_response, fetch_one_batch, split_produce};
 use super::traffic::{Memory, Request, Traffic};
 use crate::types::{Instant, NodeId, TopicId};
 
@@ -71,6 +74,8 @@ pub struct Target {
 
 pub struct Proxy {
     traffic: Traffic,
+    /// `None` if logins are the business of the brokers.
+    logins: Option<Logins>,
     connections: BTreeMap<ConnectionId, Connection>,
     armed: Vec<Armed>,
     active: Option<Active>,
@@ -85,6 +90,7 @@ struct Connection {
     node: NodeId,
     process: Option<ProcessNumber>,
     memory: Memory,
+    login: Option<Login>,
     /// In the order of their requests.
     exchanges: VecDeque<Exchange>,
     has_client: bool,
@@ -94,6 +100,8 @@ struct Exchange {
     frame: Bytes,
     request: Request,
     state: State,
+    /// Set if the broker has got only a part of the request.
+    split: Option<Split>,
 }
 
 enum State {
@@ -121,6 +129,7 @@ impl Proxy {
     pub fn new(ids: Ids) -> Proxy {
         Proxy {
             traffic: Traffic::new(ids),
+            logins: None,
             connections: BTreeMap::new(),
             armed: Vec::new(),
             active: None,
@@ -161,6 +170,20 @@ impl Proxy {
         self.traffic.name_topic(id, name);
     }
 
+    /// From now on the proxy answers logins itself. SCRAM works only with the clients' password.
+    pub fn accept_logins(&mut self, scram_password: Option<&str>) {
+        self.logins = Some(Logins::new(scram_password));
+    }
+
+    /// The schemas that must be added before this request, so that its records get their ids.
+    pub fn missing_schemas(&self, request: &Bytes) -> BTreeSet<SchemaKey> {
+        self.traffic.missing_schemas(request)
+    }
+
+    pub fn add_schema(&mut self, key: SchemaKey, source: Source) {
+        self.traffic.decoder.add(key, source);
+    }
+
     /// It fires once. `number` names it in the history.
     pub fn arm(&mut self, number: usize, fault: Fault) {
         assert!(fault.check().is_ok(), "only a fault that Kafka could have is armed");
@@ -175,7 +198,8 @@ impl Proxy {
     pub fn on_connected(&mut self, id: ConnectionId, node: NodeId, process: Option<ProcessNumber>) {
         let memory = Memory::default();
         let exchanges = VecDeque::new();
-        let connection = Connection { id, node, process, memory, exchanges, has_client: true };
+        let connection =
+            Connection { id, node, process, memory, login: None, exchanges, has_client: true };
         self.connections.insert(id, connection);
     }
 
@@ -237,12 +261,38 @@ impl Proxy {
             return;
         }
 
+        let logins = self.logins.as_ref();
+        if let Some(reply) = logins.and_then(|logins| logins.answer(&mut connection.login, &frame))
+        {
+            return self.on_login_reply(connection, frame, reply);
+        }
+
         let mut request = self.traffic.read_request(&mut connection.memory, &frame);
         let sent = request.calls.iter().cloned().map(Event::Sent);
         for event in request.events.drain(..).chain(sent) {
             self.record(connection.process, event);
         }
-        connection.exchanges.push_back(Exchange { frame, request, state: State::Queued });
+        connection.exchanges.push_back(Exchange {
+            frame,
+            request,
+            state: State::Queued,
+            split: None,
+        });
+    }
+
+    fn on_login_reply(&mut self, connection: &mut Connection, frame: Bytes, reply: LoginReply) {
+        if let Some(why) = reply.refusal {
+            self.record(connection.process, Event::LoginRefused(why));
+        }
+        let Some(response) = reply.frame else { return self.close_client(connection) };
+
+        let state = State::Ready(Answer { frame: response, events: Vec::new() });
+        connection.exchanges.push_back(Exchange {
+            frame,
+            request: Request::unread(),
+            state,
+            split: None,
+        });
     }
 
     fn forward_requests(&mut self, connection: &mut Connection) {
@@ -265,7 +315,8 @@ impl Proxy {
         let exchange = &mut connection.exchanges[index];
         let trickles = self.active_action() == Some(Action::Trickle);
         let smaller = trickles.then(|| fetch_one_batch(&exchange.frame)).flatten();
-        let frame = smaller.unwrap_or_else(|| exchange.frame.clone());
+        let allowed = exchange.split.as_ref().map(|split| split.allowed.clone());
+        let frame = smaller.or(allowed).unwrap_or_else(|| exchange.frame.clone());
         self.effects.push(Effect::Send { connection: connection.id, to: Side::Broker, frame });
 
         exchange.state = State::Forwarded;
@@ -279,6 +330,9 @@ impl Proxy {
         let Some(index) = connection.exchanges.iter().position(is_forwarded) else {
             return self.close_client(connection);
         };
+
+        let split = connection.exchanges[index].split.take();
+        let frame = split.and_then(|split| split.join(&frame)).unwrap_or(frame);
 
         let request = &connection.exchanges[index].request;
         let mut response = self.traffic.read_response(&mut connection.memory, request, &frame);
@@ -325,6 +379,17 @@ impl Proxy {
     fn fail(&mut self, connection: &mut Connection, index: usize) {
         let fault = self.active.as_ref().expect("only a fault fails a request").fault();
         let exchange = &mut connection.exchanges[index];
+
+        // A failure in the other topics of the request would hide that this one is not checked.
+        if let (Action::Deny, Some(denied)) = (fault.action, &fault.when.topic) {
+            exchange.split = split_produce(&exchange.frame, &|topic| {
+                self.traffic.topic_name(&topic.name, topic.topic_id) == *denied
+            });
+            if exchange.split.is_some() {
+                return self.forward(connection, index);
+            }
+        }
+
         let Some(error) = error_response(&exchange.frame, fault) else {
             return self.close_client(connection);
         };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +13,8 @@ use tokio::sync::{Notify, mpsc};
 
 use super::history::{ProcessNumber, Step};
 use super::proxy::{ConnectionId, Effect, Proxy, Side, Strike};
+use super::schemas::look_up;
+use crate::admin::Admin;
 use crate::env::clock::Clock;
 use crate::env::erased::net::DynListener;
 use crate::env::erased::{DynEnv, DynTask};
@@ -54,6 +56,8 @@ pub struct News {
 struct Shared {
     env: DynEnv,
     find_process: FindProcess,
+    /// The way to the schemas of the records that clients write.
+    registry: OnceLock<Admin>,
     state: Mutex<State>,
     /// The deadline of the proxy has changed.
     timer: Notify,
@@ -77,8 +81,13 @@ impl Relay {
         let outboxes = BTreeMap::new();
         let state =
             Mutex::new(State { proxy, outboxes, connections_made: 0, news: News::default() });
-        let shared =
-            Arc::new(Shared { env: env.clone(), find_process, state, timer: Notify::new() });
+        let shared = Arc::new(Shared {
+            env: env.clone(),
+            find_process,
+            registry: OnceLock::new(),
+            state,
+            timer: Notify::new(),
+        });
 
         let mut tasks = vec![env.spawn("chaos timer", keep_time(shared.clone()))];
         for route in routes {
@@ -90,6 +99,11 @@ impl Relay {
     /// Calls the proxy, and executes its effects.
     pub fn with<R>(&self, call: impl FnOnce(&mut Proxy) -> R) -> R {
         self.shared.with(call)
+    }
+
+    /// From now on a write waits until the schemas of its records are known.
+    pub fn use_registry(&self, admin: &Admin) {
+        self.shared.registry.get_or_init(|| admin.clone());
     }
 
     pub fn take_news(&self) -> News {
@@ -237,8 +251,25 @@ impl Socket<'_> {
             if (&mut reader).take(len.into()).read_to_end(&mut frame).await? < len as usize {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            self.shared.with(|proxy| proxy.on_frame(self.connection, self.side, frame.into()));
+
+            let frame = Bytes::from(frame);
+            if let (Side::Client, Some(admin)) = (self.side, self.shared.registry.get()) {
+                self.add_schemas(admin, &frame).await?;
+            }
+            self.shared.with(|proxy| proxy.on_frame(self.connection, self.side, frame));
         }
+    }
+
+    /// An error ends the connection, because the records would get wrong ids.
+    async fn add_schemas(&self, admin: &Admin, request: &Bytes) -> io::Result<()> {
+        let missing = self.shared.with(|proxy| proxy.missing_schemas(request));
+        let found =
+            look_up(admin, missing).await.map_err(|error| io::Error::other(error.to_string()))?;
+
+        for schema in found {
+            self.shared.with(|proxy| proxy.add_schema(schema.key, schema.source));
+        }
+        Ok(())
     }
 }
 

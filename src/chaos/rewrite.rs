@@ -1,18 +1,18 @@
-//! The only frames that the proxy makes itself: error responses, and a smaller fetch. Pure.
+//! The frames that faults make: error responses, a part of a write, and a smaller fetch. Pure.
 
 use bytes::Bytes;
 
 use super::fault::{Action, Fault, Moment, Until};
 use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
-use crate::protocol::frame::{RequestFrame, encode_request, encode_response};
+use crate::protocol::frame::{RequestFrame, decode_response, encode_request, encode_response};
 use crate::protocol::messages::end_txn_response::EndTxnResponse;
 use crate::protocol::messages::fetch_request::FetchRequest;
 use crate::protocol::messages::offset_commit_request::OffsetCommitRequest;
 use crate::protocol::messages::offset_commit_response::{
     OffsetCommitResponse, OffsetCommitResponsePartition, OffsetCommitResponseTopic,
 };
-use crate::protocol::messages::produce_request::ProduceRequest;
+use crate::protocol::messages::produce_request::{ProduceRequest, TopicProduceData};
 use crate::protocol::messages::produce_response::{
     PartitionProduceResponse, ProduceResponse, TopicProduceResponse,
 };
@@ -25,6 +25,8 @@ use crate::protocol::wire::writer::{Encoded, Writer};
 
 const LENGTH_BYTES: usize = 4;
 const ACKS_ALL: i16 = -1;
+/// Java's producer would split a batch that gets MESSAGE_TOO_LARGE, and send it again.
+const DENIED: ErrorCode = ErrorCode::TopicAuthorizationFailed;
 
 pub(super) struct ErrorResponse {
     pub code: ErrorCode,
@@ -64,6 +66,7 @@ pub(super) fn error_response(request: &Bytes, fault: &Fault) -> Option<ErrorResp
 fn produce_error(acks: i16, fault: &Fault) -> Option<ErrorCode> {
     let is_lasting = fault.until != Until::Now;
     match (fault.action, acks) {
+        (Action::Deny, ACKS_ALL | 1) => Some(DENIED),
         (Action::Refuse, ACKS_ALL) => Some(ErrorCode::NotEnoughReplicas),
         (Action::Refuse, 1) => Some(ErrorCode::NotLeaderOrFollower),
         (Action::TimeOut, ACKS_ALL) if is_lasting && fault.when.moment == Moment::Response => {
@@ -71,6 +74,47 @@ fn produce_error(acks: i16, fault: &Fault) -> Option<ErrorCode> {
         }
         (Action::TimeOut, ACKS_ALL) => Some(ErrorCode::RequestTimedOut),
         _ => None,
+    }
+}
+
+/// A Produce request of which only some topics are denied.
+pub(super) struct Split {
+    /// The request for the broker, with the other topics.
+    pub allowed: Bytes,
+    pub denials: Vec<TopicProduceResponse>,
+}
+
+/// `None` if no topic is allowed, or if the request gets no response.
+pub(super) fn split_produce(
+    request: &Bytes,
+    is_denied: &dyn Fn(&TopicProduceData) -> bool,
+) -> Option<Split> {
+    let frame = RequestFrame::decode(request.clone()).ok()?;
+    let mut body: ProduceRequest = frame.clone().body().ok()?;
+    let topic_data = body.topic_data.extract_if(.., |topic| is_denied(topic)).collect();
+    if body.topic_data.is_empty() || body.acks == 0 {
+        return None;
+    }
+
+    let denied = ProduceRequest { topic_data, ..ProduceRequest::default() };
+    let RequestFrame { version, correlation_id, client_id, .. } = frame;
+    let allowed =
+        encode_request(&mut Writer::new(), version, correlation_id, client_id, &body).ok()?;
+    Some(Split {
+        allowed: without_length(allowed),
+        denials: refuse_produce(denied, DENIED).responses,
+    })
+}
+
+impl Split {
+    /// The response to the whole request, made of the broker's response to the allowed part.
+    pub fn join(self, response: &Bytes) -> Option<Bytes> {
+        let request = RequestFrame::decode(self.allowed).ok()?;
+        let (_, mut body) =
+            decode_response::<ProduceRequest>(response.clone(), request.version).ok()?;
+
+        body.responses.extend(self.denials);
+        encode(&request, &body)
     }
 }
 
@@ -128,7 +172,7 @@ fn refuse_transactional_commit(
     response
 }
 
-fn encode(request: &RequestFrame, body: &impl Message) -> Option<Bytes> {
+pub(super) fn encode(request: &RequestFrame, body: &impl Message) -> Option<Bytes> {
     let RequestFrame { api, version, correlation_id, .. } = *request;
     let encoded = encode_response(&mut Writer::new(), api, version, correlation_id, body);
     encoded.ok().map(without_length)

@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ottla_schema::schema::content::SchemaKey;
+use ottla_schema::schema::decoder::Decoder;
 
+use super::decoding::{add_missing, decoded};
 use super::history::{Acknowledge, Call, Commit, Event, Place, Produce};
 use super::ids::Ids;
 use crate::protocol::api::ApiKey;
@@ -24,6 +27,7 @@ use crate::protocol::messages::sync_group_request::SyncGroupRequest;
 use crate::protocol::messages::txn_offset_commit_request::TxnOffsetCommitRequest;
 use crate::protocol::records::batch::Batch;
 use crate::protocol::records::crc;
+use crate::protocol::records::record::Record;
 use crate::protocol::wire::{DecodeError, Records, Text};
 use crate::types::TopicId;
 
@@ -38,6 +42,7 @@ const UNFINISHED_TYPES: [i8; 2] = [2, 4];
 /// What all connections share.
 pub(super) struct Traffic {
     ids: Ids,
+    pub decoder: Decoder,
     topic_names: BTreeMap<TopicId, String>,
 }
 
@@ -69,7 +74,7 @@ pub(super) struct Header {
 
 impl Traffic {
     pub fn new(ids: Ids) -> Traffic {
-        Traffic { ids, topic_names: BTreeMap::new() }
+        Traffic { ids, decoder: Decoder::default(), topic_names: BTreeMap::new() }
     }
 
     pub fn name_topic(&mut self, id: TopicId, name: &str) {
@@ -78,14 +83,27 @@ impl Traffic {
         }
     }
 
+    pub fn missing_schemas(&self, request: &Bytes) -> BTreeSet<SchemaKey> {
+        let frame = RequestFrame::decode(request.clone()).ok();
+        let frame = frame.filter(|frame| frame.api == ApiKey::Produce);
+        let body = frame.and_then(|frame| frame.body::<ProduceRequest>().ok()).unwrap_or_default();
+        let partitions = body.topic_data.into_iter().flat_map(|topic| topic.partition_data);
+
+        let mut missing = BTreeSet::new();
+        for batch in partitions.flat_map(|partition| batches(partition.records)) {
+            for record in batch.records(DECOMPRESSED_BYTES_MAX).flatten() {
+                add_missing(&self.decoder, &record, &mut missing);
+            }
+        }
+        missing
+    }
+
+    fn id_of(&mut self, topic: &str, record: &Record) -> String {
+        self.ids.of(topic, &decoded(&self.decoder, topic, record))
+    }
+
     pub fn read_request(&mut self, memory: &mut Memory, frame: &Bytes) -> Request {
-        let mut request = Request {
-            header: None,
-            calls: Vec::new(),
-            events: Vec::new(),
-            has_response: true,
-            group: String::new(),
-        };
+        let mut request = Request::unread();
         let Ok(frame) = RequestFrame::decode(frame.clone()) else { return request };
         request.header = Some(Header { api: frame.api, version: frame.version });
 
@@ -172,7 +190,7 @@ impl Traffic {
                 let of_key = crc(0, record.key.as_deref().unwrap_or_default());
                 produce.checksum = crc(of_key, record.value.as_deref().unwrap_or_default());
             }
-            produce.ids.push(self.ids.of(&produce.place.topic, &record));
+            produce.ids.push(self.id_of(&produce.place.topic, &record));
         }
     }
 
@@ -265,16 +283,30 @@ impl Traffic {
     }
 
     /// A message has the name of a topic or its id, by its version.
-    fn place(&self, name: &str, id: TopicId, partition: i32) -> Place {
-        let topic = match name {
+    pub fn topic_name(&self, name: &str, id: TopicId) -> String {
+        match name {
             "" => self.topic_names.get(&id).cloned().unwrap_or_else(|| id.to_string()),
             name => name.to_owned(),
-        };
-        Place { topic, partition }
+        }
+    }
+
+    fn place(&self, name: &str, id: TopicId, partition: i32) -> Place {
+        Place { topic: self.topic_name(name, id), partition }
     }
 }
 
 impl Request {
+    /// A request of which nothing is known.
+    pub fn unread() -> Request {
+        Request {
+            header: None,
+            calls: Vec::new(),
+            events: Vec::new(),
+            has_response: true,
+            group: String::new(),
+        }
+    }
+
     fn add(&mut self, call: Call) {
         self.calls.push(Arc::new(call));
     }

@@ -151,7 +151,7 @@ Exit codes:
    6  not authorized, or a login or a certificate was refused
    7  partial success: the errors say what was not done
   10  a check failed: cluster health, can-stop, log verify, backup verify, acl check, schema check, chaos, --exit-code
-  11  chaos is inconclusive: no client came, no fault fired, or the program stalled
+  11  chaos is inconclusive: no client came, a fault could not be tried, or a run could not be judged
   65  the data is corrupt, incomplete, rolled back, or of another node; nothing was changed
   74  a disk has failed, is full or is read-only
   75  another process has locked the data directory

@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::Bytes;
 use ottla_admin::groups::Kind;
 use ottla_base::types::Instant;
 use ottla_protocol::records::record::Record;
 use ottla_tools::escape::quoted;
 
+use super::paths::{Calls, Path};
 use super::plan::{Comparison, Setup};
 use super::run::{Ending, Outcome, Output};
-use super::values::StablePart;
+use super::values::{Fields, StablePart, fields};
 use super::verdict::{by_id, by_key};
 use crate::fault::Point;
 use crate::history::{Event, Place, Position, Step};
@@ -28,9 +28,14 @@ pub struct Baseline {
     pub has_stable_order: bool,
     /// How many inputs have each id that an output has, too. Empty if the two do not correspond.
     pub matched_ids: BTreeMap<String, usize>,
+    /// Whether the run has shown its end, by a commit of all input or by an exit.
     pub commits_all: bool,
     pub groups: BTreeMap<String, BTreeSet<String>>,
     pub habits: Habits,
+    pub calls: Calls,
+    pub paths: BTreeSet<Path>,
+    /// The topics that only one of the runs has written.
+    pub irregular_topics: BTreeSet<String>,
 }
 
 #[derive(Clone, Default)]
@@ -46,9 +51,10 @@ pub struct Habits {
 
 impl Baseline {
     /// Of two runs without faults. The error says how they differ.
-    pub fn new(setup: &Setup, first: &[Output], second: &Outcome) -> Result<Baseline, String> {
-        compare(setup, first, &second.outputs)?;
-        let stable_part = StablePart::between(first, &second.outputs);
+    pub fn new(setup: &Setup, first: &Outcome, second: &Outcome) -> Result<Baseline, String> {
+        compare(setup, &first.outputs, &second.outputs)?;
+        let stable_part =
+            StablePart::between(&first.outputs, &second.outputs, &setup.ignored_fields);
 
         let order = |outputs: &[Output]| -> Vec<Mark> {
             by_key(outputs)
@@ -57,7 +63,7 @@ impl Baseline {
                 .map(|output| Mark::of(output, &stable_part))
                 .collect()
         };
-        let has_stable_order = order(first) == order(&second.outputs);
+        let has_stable_order = order(&first.outputs) == order(&second.outputs);
 
         let output_ids: BTreeSet<&String> =
             second.outputs.iter().map(|output| &output.id).collect();
@@ -66,6 +72,8 @@ impl Baseline {
             *matched_ids.entry(fed.id.clone()).or_default() += 1;
         }
 
+        let earlier_calls = Calls::of(setup, &first.steps);
+        let calls = Calls::of(setup, &second.steps);
         Ok(Baseline {
             outputs: second.outputs.clone(),
             stable_part,
@@ -74,6 +82,9 @@ impl Baseline {
             commits_all: second.ending == Ending::Finished,
             groups: second.groups.clone(),
             habits: Habits::of(setup, &second.steps),
+            paths: calls.paths_shared_with(&earlier_calls),
+            irregular_topics: calls.irregular_topics(&earlier_calls),
+            calls,
         })
     }
 }
@@ -82,7 +93,7 @@ impl Baseline {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Mark {
     id: String,
-    value: Option<Bytes>,
+    value: Fields,
 }
 
 impl Mark {
@@ -99,8 +110,9 @@ fn compare(setup: &Setup, first: &[Output], second: &[Output]) -> Result<(), Str
     for name in earlier.keys().chain(later.keys()) {
         let once = earlier.get(name).map_or(&[][..], Vec::as_slice);
         let again = later.get(name).map_or(&[][..], Vec::as_slice);
-        let last_value =
-            |outputs: &[&Output]| outputs.last().map(|output| output.record.value.clone());
+        let last_value = |outputs: &[&Output]| {
+            outputs.last().map(|output| fields(output, &setup.ignored_fields))
+        };
         let shown = quoted(&name.id);
 
         match setup.compare {
@@ -114,7 +126,10 @@ fn compare(setup: &Setup, first: &[Output], second: &[Output]) -> Result<(), Str
                 ));
             }
             Comparison::LastValue if last_value(once) != last_value(again) => {
-                return Err(format!("the key {shown} of {} ends with another value", name.topic));
+                return Err(format!(
+                    "the key {shown} of {} ends with another value. Name a field that may change with --ignore-field",
+                    name.topic
+                ));
             }
             _ => {}
         }

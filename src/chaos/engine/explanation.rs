@@ -9,8 +9,9 @@ use self::story::Story;
 use super::baseline::Baseline;
 use super::hazards;
 use super::plan::{Comparison, Plan};
-use super::run::Outcome;
-use super::verdict::{Kind, Name, Swap, Violation, by_id, by_key, swaps};
+use super::report::shell_word;
+use super::run::{Ending, Outcome};
+use super::verdict::{Kind, Name, Swap, Violation, by_id, by_key, changes, swaps};
 use crate::history::Position;
 
 mod mistakes;
@@ -52,13 +53,25 @@ pub fn explain(
         ids = BTreeSet::from([late, early]);
     }
     let story = Story::new(plan, run, ids);
+    let mut mistake = story.mistake(violation.kind, &hazards::find(&run.steps)).to_owned();
+
+    if violation.kind == Kind::WrongValue {
+        let changed = changes(&plan.setup, baseline, &run.outputs);
+        if let Some(change) = changed.iter().find(|change| Some(&change.name) == first) {
+            summary += &format!(", where {}", change.text());
+            mistake += &format!(
+                " If the field may differ, add --ignore-field {}",
+                shell_word(&change.field)
+            );
+        }
+    }
 
     Explanation {
         kind: violation.kind,
         summary,
         ids: violation.names.iter().take(IDS_MAX).map(|name| name.id.clone()).collect(),
         steps: story.lines(),
-        mistake: story.mistake(violation.kind, &hazards::find(&run.steps)).to_owned(),
+        mistake,
         indexes: story.indexes.iter().copied().collect(),
     }
 }
@@ -70,6 +83,9 @@ fn summary(
     violation: &Violation,
     first: Option<&Name>,
 ) -> String {
+    if let (Kind::Stalled, Ending::Stalled(why, _)) = (violation.kind, &run.ending) {
+        return format!("the program stalls: {why}");
+    }
     let Some(Name { topic, id }) = first else {
         return format!("the check fails: {}", run.check_failure.as_deref().unwrap_or_default());
     };
@@ -90,10 +106,11 @@ fn summary(
         Kind::Reordered => {
             format!("{topic} is out of order in {count} of {}", plural(total, "key"))
         }
+        Kind::WrongValue if !is_by_key => format!("{topic} has a wrong value in {some}"),
         Kind::WrongValue => {
             format!("{topic} ends with another value in {count} of {}", plural(total, "key"))
         }
-        Kind::Unexpected | Kind::CheckFailed => {
+        Kind::Unexpected | Kind::CheckFailed | Kind::Stalled => {
             format!("{topic} has {} that the run without faults lacks", plural(count, "record"))
         }
     };

@@ -56,6 +56,8 @@ impl Hazard {
 #[derive(Default)]
 struct Watch {
     found: Hazards,
+    /// The topics that the program reads at any time of the run.
+    read_topics: BTreeSet<String>,
     /// Where the input with each id is. An id that several inputs have says nothing about one of them.
     inputs: BTreeMap<String, Option<Position>>,
     /// The inputs that are neither committed nor have an acknowledged output.
@@ -74,6 +76,12 @@ struct Watch {
 
 pub fn find(steps: &[Step]) -> Hazards {
     let mut watch = Watch::default();
+    for step in steps {
+        if let Event::Delivered(delivery) = &step.event {
+            watch.read_topics.insert(delivery.place.topic.clone());
+        }
+    }
+
     steps.iter().for_each(|step| watch.observe(step));
     watch.found
 }
@@ -228,6 +236,11 @@ impl Watch {
     }
 
     fn on_acknowledged(&mut self, produce: &Produce) {
+        // A write to a retry topic may have taken over any waiting input, under another id.
+        if self.read_topics.contains(&produce.place.topic) {
+            self.waiting.clear();
+        }
+
         for id in &produce.ids {
             self.acknowledged.insert(id.clone());
             let position = self.inputs.get(id).cloned().flatten();

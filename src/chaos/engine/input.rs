@@ -89,6 +89,7 @@ fn to_input(topic: &str, partition: u32, parsed: Parsed, began_ms: i64) -> Input
         value: record.value.map(Data),
         headers: headers.collect(),
         timestamp_ms: (!is_present).then_some(record.timestamp_ms),
+        decoded: None,
     }
 }
 

@@ -24,15 +24,19 @@ pub fn fault(fault: &Fault, call: Option<&Call>) -> String {
     let when = &fault.when;
     let id = when.output.as_ref().or(when.input.as_ref());
     let of = id.map(|id| format!(" of {id}")).unwrap_or_default();
+    let topic = |word: &str| {
+        when.topic.as_ref().map(|topic| format!(" {word} {topic}")).unwrap_or_default()
+    };
+    let group = when.group.as_ref().map(|group| format!(" by {group}")).unwrap_or_default();
     let exchange = match (call, when.point) {
         (Some(call), _) if id.is_none() || when.point == Point::Commit => noun(call),
         (_, Point::Produce) if when.output.is_none() && id.is_some() => {
-            format!("the first write after the fetch{of}")
+            format!("the first write{} after the fetch{of}", topic("to"))
         }
-        (_, Point::Produce) => format!("the write{of}"),
+        (_, Point::Produce) => format!("the write{of}{}", topic("to")),
         (_, Point::Fetch) => format!("the fetch{of}"),
-        (_, Point::Commit) => format!("the commit{of}"),
-        (_, Point::EndTransaction) => format!("the commit of the transaction{of}"),
+        (_, Point::Commit) => format!("the commit{of}{}{group}", topic("in")),
+        (_, Point::EndTransaction) => format!("the commit of the transaction{of}{}", topic("with")),
         (_, Point::Assignment) => "the first assignment".to_owned(),
     };
     let frame = match when.moment {
@@ -49,6 +53,8 @@ pub fn fault(fault: &Fault, call: Option<&Call>) -> String {
         Action::Delay => format!("{frame} is held"),
         Action::Late => format!("{exchange} loses its connection, and arrives after its retry"),
         Action::Refuse => format!("{exchange} is refused"),
+        Action::Deny if when.topic.is_some() => format!("{exchange} is denied"),
+        Action::Deny => format!("from {exchange} on, each write to any topic is denied"),
         Action::TimeOut if when.moment == Moment::Request => {
             format!("{exchange} times out, and is not done")
         }
@@ -76,6 +82,9 @@ fn duration(fault: &Fault) -> String {
         (Until::ClientCloses, Action::Disconnect) => {
             format!(", after up to {seconds} s of silence")
         }
+        (Until::Committed, Action::Crash) if fault.when.input.is_none() => {
+            ", after a wait".to_owned()
+        }
         (Until::Committed, Action::Crash) => {
             ", once the input is committed or after a wait".to_owned()
         }
@@ -99,6 +108,7 @@ pub fn step(step: &Step, is_subject: IsSubject<'_>) -> String {
         .map_or_else(|| "a client".to_owned(), |number| format!("process {}", number.0));
     match &step.event {
         Event::Connected => format!("{who} connects"),
+        Event::LoginRefused(why) => format!("{who} is refused: {why}"),
         Event::Sent(call) => format!("{who} {}", action(call, is_subject)),
         Event::Applied(call) => format!("the broker accepts {}", noun(call)),
         Event::Replied(call, reply) => {

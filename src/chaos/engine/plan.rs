@@ -6,6 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::ValueEnum;
 use ottla_protocol::records::record::{Header, Record};
+use ottla_schema::schema::content::Content;
+use ottla_schema::schema::frame::{Frame, Part};
 use ottla_tools::escape::quoted;
 use ottla_tools::record_format::JsonBytes;
 use serde::{Deserialize, Serialize};
@@ -64,8 +66,28 @@ pub struct Setup {
     pub reset: Option<String>,
     pub check: Option<String>,
     pub patience_ms: u64,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ignored_fields: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scram_password: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub schemas: Vec<Schema>,
+    /// False in the plans of earlier releases, whose faults name records by their encoded bytes.
+    #[serde(default)]
+    pub decodes_records: bool,
     /// The input. The last wave is fed after the faults, so that a skipped record is committed.
     pub waves: Vec<Vec<Input>>,
+}
+
+/// A schema of `--schema`. The plan has the input of its topic as JSON.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Schema {
+    pub subject: String,
+    /// `None` if `--reset` registers the schema.
+    pub content: Option<Content>,
+    /// The message of a Protobuf file, if it is not the first one.
+    pub message: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
@@ -101,6 +123,9 @@ pub struct Input {
     /// Without it, the time of the feeding.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timestamp_ms: Option<i64>,
+    /// The record after decoding, once a run has had a registry to ask.
+    #[serde(skip)]
+    pub decoded: Option<Record>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -128,8 +153,42 @@ impl From<Data> for JsonBytes {
     }
 }
 
+impl Schema {
+    /// The topic and the part of its records that the subject is named after.
+    pub fn target(&self) -> Option<(&str, Part)> {
+        let (topic, ending) = self.subject.rsplit_once('-')?;
+        let part = [Part::Key, Part::Value].into_iter().find(|part| part.name() == ending)?;
+        Some((topic, part))
+    }
+}
+
 impl Input {
+    /// The record as ids and reports see it.
     pub fn record(&self) -> Record {
+        self.decoded.clone().unwrap_or_else(|| self.raw_record())
+    }
+
+    pub fn check_id(&self, ids: &mut Ids) -> Result<(), String> {
+        let record = self.record();
+        if ids.try_of(&self.topic, &record).is_some() {
+            return Ok(());
+        }
+
+        let advice = if self.names_schema() && record == self.raw_record() {
+            ". If it has a schema, register that in --reset"
+        } else {
+            ""
+        };
+        let shown = quoted(record.value.unwrap_or_default());
+        Err(format!("--input-id has no value for the input {shown}{advice}"))
+    }
+
+    fn names_schema(&self) -> bool {
+        let record = self.raw_record();
+        [Part::Key, Part::Value].into_iter().any(|part| Frame::find(&record, part).is_some())
+    }
+
+    pub fn raw_record(&self) -> Record {
         let bytes = |data: &Option<Data>| data.as_ref().map(|data| data.0.clone());
         let headers = self.headers.iter();
         let headers =
@@ -204,6 +263,35 @@ impl Setup {
         Duration::from_millis(self.patience_ms)
     }
 
+    /// A producer without state begins again when it is restarted, and so cannot avoid duplicates.
+    pub fn excuses_restarts(&self) -> bool {
+        self.waves.is_empty() && self.reset.is_none() && self.expect != Promise::AtLeastOnce
+    }
+
+    /// Whether each output must have the fields that it has without faults.
+    pub fn compares_fields(&self) -> bool {
+        self.expect == Promise::ExactlyOnce && self.compare == Comparison::Counts
+    }
+
+    /// The same input, with the partitions of each wave one after the other, the last one first.
+    pub fn with_partitions_reversed(&self) -> Setup {
+        let mut waves = Vec::new();
+        for wave in &self.waves {
+            let mut parts = Vec::<Vec<Input>>::new();
+            for input in wave {
+                let is_own = |part: &&mut Vec<Input>| {
+                    part[0].topic == input.topic && part[0].partition == input.partition
+                };
+                match parts.iter_mut().find(is_own) {
+                    Some(part) => part.push(input.clone()),
+                    None => parts.push(vec![input.clone()]),
+                }
+            }
+            waves.extend(parts.into_iter().rev());
+        }
+        Setup { waves, ..self.clone() }
+    }
+
     pub fn inputs(&self) -> impl Iterator<Item = &Input> {
         self.waves.iter().flatten()
     }
@@ -269,7 +357,26 @@ impl Setup {
         if let Some(topic) = self.input_topics().intersection(&self.output_topics()).next() {
             return Err(format!("the topic {} is both input and output", quoted(topic)));
         }
+        self.check_schemas()?;
         self.check_inputs()
+    }
+
+    fn check_schemas(&self) -> Result<(), String> {
+        let topics = &self.input_topics() | &self.output_topics();
+        let mut subjects = BTreeSet::new();
+
+        for schema in &self.schemas {
+            let subject = quoted(&schema.subject);
+            if schema.target().is_none_or(|(topic, _)| !topics.contains(topic)) {
+                return Err(format!(
+                    "--schema {subject}: write TOPIC-value or TOPIC-key, for an input or an output"
+                ));
+            }
+            if !subjects.insert(&schema.subject) {
+                return Err(format!("--schema {subject} is given twice: name it once"));
+            }
+        }
+        Ok(())
     }
 
     fn check_inputs(&self) -> Result<(), String> {
@@ -283,8 +390,10 @@ impl Setup {
                     shown()
                 ));
             }
-            if ids.try_of(&input.topic, &input.record()).is_none() {
-                return Err(format!("--input-id has no value for the input {}", shown()));
+
+            // The other inputs are checked in the run, where a registry can decode them.
+            if self.schemas.is_empty() && !input.names_schema() {
+                input.check_id(&mut ids)?;
             }
         }
         Ok(())

@@ -9,6 +9,9 @@ use crate::history::{Call, Event, Place, Position, ProcessNumber, Step};
 
 pub struct Progress {
     pub connected_at: Option<Instant>,
+    pub connected: BTreeSet<ProcessNumber>,
+    /// Why the latest login was refused.
+    pub login_refusal: Option<&'static str>,
     /// When it has first asked for a partition.
     pub reading_at: Option<Instant>,
     /// When it has last fetched, written or committed something, or a fault has begun or ended.
@@ -32,6 +35,8 @@ impl Progress {
     pub fn new(now: Instant) -> Progress {
         Progress {
             connected_at: None,
+            connected: BTreeSet::new(),
+            login_refusal: None,
             reading_at: None,
             active_at: now,
             advanced_at: now,
@@ -50,7 +55,13 @@ impl Progress {
         let is_new = match &step.event {
             Event::Connected if self.connected_at.is_none() => {
                 self.connected_at = Some(step.at);
+                self.connected.extend(step.process);
                 true
+            }
+            Event::Connected if step.process.is_some_and(|new| self.connected.insert(new)) => false,
+            Event::LoginRefused(why) => {
+                self.login_refusal = Some(why);
+                return;
             }
             Event::Reading { place, .. } => {
                 self.reading_at.get_or_insert(step.at);
@@ -103,6 +114,10 @@ impl Progress {
 
     fn add_topic(&mut self, group: &str, place: &Place) {
         self.groups.entry(group.to_owned()).or_default().insert(place.topic.clone());
+    }
+
+    pub fn has_written(&self) -> bool {
+        !self.written_ids.is_empty()
     }
 
     pub fn is_delivered(&self, position: &Position) -> bool {

@@ -1,22 +1,24 @@
 //! The result of a search or a replay: as text or JSON on standard output, and as files.
 
+use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use ottla_admin::words::plural;
+use ottla_admin::words::{examples, plural};
 use ottla_tools::escape::visible;
 use ottla_tools::failure::Failure;
 use ottla_tools::output;
 use ottla_tools::refusal::{CHECK_FAILED, INCONCLUSIVE};
 use serde::Serialize;
 
+use super::coverage::Coverage;
 use super::explanation::Explanation;
 use super::hazards::Hazard;
 use super::narration;
 use super::plan::{Plan, Promise, Setup};
-use super::run::{Ending, Outcome};
+use super::run::Outcome;
 
 mod markup;
 
@@ -53,6 +55,8 @@ pub struct Report {
     hazards: Vec<HazardReport>,
     pub notes: Vec<String>,
     pub runs: Vec<RunReport>,
+    /// Empty for a replay, which only speaks for its plan.
+    pub coverage: Coverage,
     /// The run that the page shows.
     #[serde(skip)]
     pub timeline: Option<Outcome>,
@@ -93,6 +97,8 @@ pub enum RunResult {
     Violated,
     Stalled,
     NoFaultFired,
+    /// Outputs are missing, and dead letters that name no record may be theirs.
+    Undecided,
 }
 
 #[derive(Serialize)]
@@ -118,19 +124,13 @@ impl RunResult {
             RunResult::Violated => "violated",
             RunResult::Stalled => "stalled",
             RunResult::NoFaultFired => "no fault fired",
+            RunResult::Undecided => "undecided",
         }
     }
 }
 
 impl RunReport {
-    pub fn new(name: &str, plan: &Plan, outcome: &Outcome, is_violated: bool) -> RunReport {
-        let result = match outcome.ending {
-            _ if is_violated => RunResult::Violated,
-            Ending::Stalled(_) => RunResult::Stalled,
-            _ if outcome.fired.is_empty() => RunResult::NoFaultFired,
-            _ => RunResult::Passed,
-        };
-
+    pub fn new(name: &str, plan: &Plan, outcome: &Outcome, result: RunResult) -> RunReport {
         let faults = plan.faults.iter().enumerate();
         let faults = faults.map(|(number, planned)| FaultReport {
             text: narration::planned(planned),
@@ -197,6 +197,7 @@ impl Report {
             hazards: Vec::new(),
             notes: Vec::new(),
             runs: Vec::new(),
+            coverage: Coverage::default(),
             timeline: None,
         }
     }
@@ -233,11 +234,26 @@ impl Report {
         let stalled = self.runs.iter().filter(|run| run.result == RunResult::Stalled).count();
         let fired =
             self.runs.iter().flat_map(|run| &run.faults).filter(|fault| fault.fired).count();
+        let undecided = self.runs.iter().find(|run| run.result == RunResult::Undecided);
+        let gaps = self.coverage.gaps().map(|gap| gap.path.to_string());
+        let gaps = BTreeSet::from_iter(gaps);
 
         if stalled > 0 {
             self.conclude(Verdict::Inconclusive, format!("{stalled} of {runs} have stalled"));
         } else if fired == 0 {
             self.conclude(Verdict::Inconclusive, format!("no fault has fired in {runs}"));
+        } else if let Some(run) = undecided {
+            let summary = format!(
+                "in {} outputs are missing, and the dead letters do not show whether they are theirs. Put the id of the record or the whole input into each dead letter",
+                run.name
+            );
+            self.conclude(Verdict::Inconclusive, summary);
+        } else if !gaps.is_empty() {
+            let summary = format!(
+                "not each fault was tried where the program {}. It must do that in each run, before it is stopped",
+                examples(gaps)
+            );
+            self.conclude(Verdict::Inconclusive, summary);
         } else {
             let faults = plural(fired, "fault");
             self.conclude(
@@ -323,6 +339,10 @@ impl Report {
             lines.push(format!("To see it again: ottla chaos replay {}", shell_word(plan)));
         }
 
+        // A violation ends the search, so the gaps of its table say nothing.
+        if self.violation.is_none() {
+            lines.extend(self.coverage.lines());
+        }
         lines.extend(self.hazards.iter().map(|hazard| format!("hazard: {}", hazard.text)));
         for run in &self.runs {
             let unfired = run.faults.iter().filter(|fault| !fault.fired);
@@ -358,7 +378,7 @@ pub fn check_directory(dir: &Path) -> Result<(), Failure> {
     }
 }
 
-fn shell_word(text: &str) -> String {
+pub fn shell_word(text: &str) -> String {
     match text.chars().all(|letter| letter.is_ascii_alphanumeric() || "/._-".contains(letter)) {
         true => text.to_owned(),
         false => format!("'{}'", text.replace('\'', r"'\''")),

@@ -15,11 +15,12 @@ use ottla_tools::refusal::OrFail;
 use self::instances::Instances;
 use super::baseline::Baseline;
 use super::members::Members;
-use super::plan::{Disturbance, Planned, Setup};
+use super::plan::{Disturbance, Input, Planned, Setup};
 use super::processes::{Orphans, Process, Running, last_line};
 use super::progress::Progress;
 use super::testbed::topics::Feeder;
 use super::testbed::{Shape, Testbed};
+use crate::decoding::decoded;
 use crate::fault::Point;
 use crate::history::{Event, Place, Position, Step};
 use crate::ids::Ids;
@@ -37,6 +38,8 @@ pub struct Outcome {
     pub ending: Ending,
     pub steps: Vec<Step>,
     pub inputs: Vec<Fed>,
+    /// Whether a fault has added records to the input, so that the others have other offsets.
+    pub has_shifted_input: bool,
     pub outputs: Vec<Output>,
     /// What `--check` has said, if it has failed.
     pub check_failure: Option<String>,
@@ -54,13 +57,25 @@ pub enum Ending {
     /// All input is committed and no transaction is open, or a program without input has exited with 0.
     Finished,
     /// It has fetched all input and does nothing more, but has not committed all of it while it ran.
+    /// A program without input has stopped writing, and does not exit.
     Idle,
     /// Says why. It is no loss: skipping the last records looks the same as a client that hangs.
-    Stalled(String),
+    Stalled(String, Stall),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stall {
+    /// The run was ended before `--patience` was over, so the program might have gone on.
+    Unproven,
+    /// The program has made no progress for `--patience`, and has sent no record at the end.
+    Silent,
+    /// The program has made no progress for `--patience`, while it retried or was restarted.
+    Busy,
 }
 
 pub struct Fed {
     pub id: String,
+    pub record: Record,
     pub position: Position,
     pub is_committed: bool,
 }
@@ -80,6 +95,8 @@ struct Run<'a> {
     instances: Instances<'a>,
     testbed: Testbed,
     feeder: Feeder,
+    /// The waves of the setup, encoded for this cluster.
+    waves: Vec<Vec<Input>>,
     ids: Ids,
     progress: Progress,
     members: Members,
@@ -106,6 +123,7 @@ pub async fn run(
     if let Some(failure) = run.hook("--reset", &setup.reset).await? {
         return Err(Failure::Usage(format!("--reset has failed: {failure}")));
     }
+    run.waves = run.testbed.encode_input(setup).await?;
 
     let ending = run.supervise().await?;
     let log = run.stop().await?;
@@ -115,7 +133,7 @@ pub async fn run(
     let is_drained = run.read_commits().await.or_fail("the committed offsets are not read")?;
     let ending = run.final_ending(ending, is_drained, &outputs);
     let check_failure = match ending {
-        Ending::Stalled(_) => None,
+        Ending::Stalled(..) => None,
         Ending::Finished | Ending::Idle => run.hook("--check", &setup.check).await?,
     };
 
@@ -126,6 +144,9 @@ pub async fn run(
         ending,
         steps,
         inputs,
+        has_shifted_input: faults
+            .iter()
+            .any(|planned| !matches!(planned.fault, Disturbance::Traffic(_))),
         outputs,
         check_failure,
         fired,
@@ -149,9 +170,13 @@ impl<'a> Run<'a> {
             partitions: setup.partitions,
             port: setup.port,
             options: &setup.options,
+            scram_password: setup.scram_password.as_deref(),
         };
         let find_process = Box::new(move |client| running.owner_of(client));
         let testbed = Testbed::start(env, &shape, setup.ids(), find_process).await?;
+        if setup.decodes_records {
+            testbed.relay.use_registry(&testbed.admin);
+        }
 
         let topics = &setup.input_topics() | &setup.output_topics();
         let feeder = testbed.create_topics(&topics, setup.partitions).await?;
@@ -164,6 +189,7 @@ impl<'a> Run<'a> {
             instances,
             testbed,
             feeder,
+            waves: Vec::new(),
             ids: setup.ids(),
             progress: Progress::new(began),
             members: Members::default(),
@@ -286,7 +312,12 @@ impl<'a> Run<'a> {
     fn arm(&self, wave: Option<usize>) {
         for (number, planned) in self.faults.iter().enumerate() {
             let Disturbance::Traffic(fault) = &planned.fault else { continue };
-            let is_early = self.setup.waves.is_empty() || fault.when.point == Point::Assignment;
+            // A program may write to a topic before it reads.
+            let is_first_of_topic =
+                planned.wave == 0 && fault.when.topic.is_some() && fault.when.input.is_none();
+            let is_early = is_first_of_topic
+                || self.setup.waves.is_empty()
+                || fault.when.point == Point::Assignment;
 
             if wave == (!is_early).then_some(planned.wave) {
                 self.testbed.relay.with(|proxy| proxy.arm(number, fault.clone()));
@@ -296,7 +327,7 @@ impl<'a> Run<'a> {
 
     async fn feed_wave(&mut self) -> Result<(), Failure> {
         let index = self.waves_fed;
-        let wave = &self.setup.waves[index];
+        let wave = &self.waves[index];
         let not_fed = "the input is not written";
         self.waves_fed += 1;
         self.arm(Some(index));
@@ -319,8 +350,9 @@ impl<'a> Run<'a> {
         for _ in 0..copies {
             let positions = self.testbed.feed(&mut self.feeder, wave).await.or_fail(not_fed)?;
             for (input, position) in wave.iter().zip(positions) {
-                let id = self.ids.of(&input.topic, &input.record());
-                self.inputs.push(Fed { id, position, is_committed: false });
+                let record = input.record();
+                let id = self.ids.of(&input.topic, &record);
+                self.inputs.push(Fed { id, record, position, is_committed: false });
             }
         }
         self.progress.active_at = self.now();
@@ -369,9 +401,14 @@ impl<'a> Run<'a> {
     async fn read_outputs(&mut self) -> Result<Vec<Output>, Failure> {
         let mut outputs = Vec::new();
         for topic in self.setup.output_topics() {
-            for consumed in self.testbed.read(topic).await.or_fail("the output is not read")? {
-                let id = self.ids.of(topic, &consumed.record);
-                outputs.push(Output { topic: topic.to_owned(), id, record: consumed.record });
+            let stored = self.testbed.read(topic).await.or_fail("the output is not read")?;
+            let records = stored.iter().map(|consumed| &consumed.record);
+            let decoder = self.testbed.decoder(self.setup, &mut records.clone()).await?;
+
+            for record in records {
+                let record = decoded(&decoder, topic, record).into_owned();
+                let id = self.ids.of(topic, &record);
+                outputs.push(Output { topic: topic.to_owned(), id, record });
             }
         }
         Ok(outputs)

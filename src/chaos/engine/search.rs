@@ -1,6 +1,6 @@
 //! Runs without faults, then seed by seed until the first violation, then shrinks and replays that plan.
 
-use std::ops::Range;
+use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -10,21 +10,24 @@ use ottla_tools::escape::visible;
 use ottla_tools::failure::Failure;
 use ottla_tools::output;
 
-use super::baseline::{Baseline, find_ids};
+use self::learning::{begin, learn};
+use self::trial::{Trial, Trials};
+use super::baseline::Baseline;
+use super::coverage::Coverage;
 use super::explanation::explain;
-use super::hazards::{self, Hazard};
-use super::narration;
-use super::plan::{Comparison, Disturbance, Plan, Promise, Setup};
-use super::report::{Finding, Report, RunReport, RunResult, Verdict};
+use super::plan::{Plan, Planned, Setup};
+use super::report::{Finding, Report, Verdict};
 use super::run::{Ending, Outcome, run};
 use super::seeds::{Choices, Seeds};
 use super::shrink::{PARTS, Part, candidates};
-use super::verdict::{self, Doubt, Kind, Violation};
-use crate::fault::{Action, Point, Until};
-use crate::history::{Cause, Event};
+use super::verdict::{self, Kind, Violation};
 
-/// Two of them must agree. A rebalance at the start may double records even without a fault.
-const BASELINE_RUNS_MAX: usize = 3;
+mod learning;
+mod trial;
+
+/// The default for a program with one input and one output.
+const SEEDS: u64 = 20;
+const REPLAYS: u32 = 5;
 /// A smaller plan is kept if it fails in so many runs in a row.
 const CONFIRMATIONS: usize = 2;
 /// Of so many plans that fail only sometimes, the most reliable one is reported.
@@ -32,10 +35,11 @@ const FINDINGS_MAX: usize = 3;
 
 pub struct Search<'a> {
     pub env: TokioEnv,
-    pub seeds: Range<u64>,
+    pub first_seed: u64,
+    pub seeds: Option<u32>,
     pub choices: Choices,
     pub shrink_time: Duration,
-    pub replays: u32,
+    pub replays: Option<u32>,
     pub save_dir: &'a Path,
 }
 
@@ -45,6 +49,7 @@ struct Failed {
     baseline: Baseline,
     outcome: Outcome,
     violation: Violation,
+    is_repeated_stall: bool,
 }
 
 struct Replayed {
@@ -53,10 +58,13 @@ struct Replayed {
     outcome: Outcome,
 }
 
-/// Why nothing can be said about the program.
-struct Inconclusive {
-    why: String,
-    outcome: Box<Outcome>,
+/// What a search has learned so far.
+struct State<'a> {
+    setup: Setup,
+    trials: Trials<'a>,
+    findings: Vec<Replayed>,
+    /// A plan that stalls, although the program is not known to owe anything.
+    stalled: Option<Plan>,
 }
 
 fn show(text: &str) {
@@ -70,60 +78,97 @@ impl Search<'_> {
             return Ok(report);
         };
 
-        let mut findings = Vec::<Replayed>::new();
-        for seed in self.seeds.clone() {
-            let faults =
-                Seeds { setup: &setup, baseline: &baseline, choices: &self.choices }.draw(seed);
-            let plan = Plan::new(seed, setup.clone(), faults);
-            let outcome = self.try_seed(&plan, &baseline, &mut report).await?;
+        report.coverage = Coverage::new(&baseline);
+        let trials = Trials { env: &self.env, baseline, report };
+        let mut state = State { setup, trials, findings: Vec::new(), stalled: None };
+        self.try_seeds(&mut state).await?;
 
-            if let Some(violation) = verdict::find(&setup, &baseline, &outcome) {
-                let replayed = self
-                    .pursue(Failed { plan, baseline: baseline.clone(), outcome, violation })
-                    .await?;
-                let is_reliable = replayed.finding.replays_failed == self.replays;
-                findings.push(replayed);
-                if is_reliable || findings.len() == FINDINGS_MAX {
-                    break;
-                }
-                show("it does not fail each time, so the search goes on");
-            } else if let Ending::Stalled(why) = &outcome.ending
-                && findings.is_empty()
-            {
-                report.conclude(Verdict::Inconclusive, format!("seed {seed} stalls: {why}"));
-                report.timeline = Some(outcome);
-                report.save(self.save_dir, &plan);
-                return Ok(report);
-            } else {
-                report.timeline = Some(outcome);
-            }
-        }
-
-        match findings.into_iter().max_by_key(|replayed| replayed.finding.replays_failed) {
-            Some(Replayed { plan, finding, outcome }) => {
+        let mut report = state.trials.report;
+        let best =
+            state.findings.into_iter().max_by_key(|replayed| replayed.finding.replays_failed);
+        match (best, state.stalled) {
+            (Some(Replayed { plan, finding, outcome }), _) => {
                 report.conclude_with(finding, outcome);
                 report.save(self.save_dir, &plan);
             }
-            None => report.conclude_without_violation("seed"),
+            (None, Some(plan)) => report.save(self.save_dir, &plan),
+            (None, None) => report.conclude_without_violation("seed"),
         }
         Ok(report)
     }
 
-    /// A client library may hang by itself now and then, so a run that stalls is repeated once.
-    async fn try_seed(
-        &self,
-        plan: &Plan,
-        baseline: &Baseline,
-        report: &mut Report,
-    ) -> Result<Outcome, Failure> {
-        let name = format!("seed {}", plan.seed);
-        let outcome = attempt(&self.env, plan, baseline, &name, report).await?;
-        if report.runs.pop_if(|run| run.result == RunResult::Stalled).is_none() {
-            return Ok(outcome);
+    /// Tries the requested seeds, and then what the coverage still lacks.
+    async fn try_seeds(&self, state: &mut State<'_>) -> Result<(), Failure> {
+        let default_count = SEEDS + state.trials.report.coverage.further_cells() as u64;
+        let requested =
+            self.first_seed..self.first_seed + self.seeds.map_or(default_count, u64::from);
+        for seed in requested.clone() {
+            let faults = self.seeds(state).draw(seed);
+            if self.try_plan(state, seed, faults).await?.is_break() {
+                return Ok(());
+            }
         }
 
-        report.notes.push(format!("{name} has stalled, and was run again"));
-        attempt(&self.env, plan, baseline, &name, report).await
+        let gaps = Vec::from_iter(state.trials.report.coverage.gaps().cloned());
+        if gaps.is_empty() || !state.findings.is_empty() {
+            return Ok(());
+        }
+
+        show(&format!("a pass needs {} more, so the search goes on", plural(gaps.len(), "seed")));
+        for gap in gaps {
+            let seeds = self.seeds(state);
+            let drawn = (!requested.contains(&gap.seed)).then(|| seeds.draw(gap.seed));
+
+            for faults in drawn.into_iter().chain([seeds.at_first_call(&gap)]) {
+                let is_open = state.trials.report.coverage.gaps().any(|open| open.seed == gap.seed);
+                if is_open && self.try_plan(state, gap.seed, faults).await?.is_break() {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn seeds<'s>(&'s self, state: &'s State<'_>) -> Seeds<'s> {
+        Seeds { setup: &state.setup, baseline: &state.trials.baseline, choices: &self.choices }
+    }
+
+    /// Returns whether the search goes on.
+    async fn try_plan(
+        &self,
+        state: &mut State<'_>,
+        seed: u64,
+        faults: Vec<Planned>,
+    ) -> Result<ControlFlow<()>, Failure> {
+        let plan = Plan::new(seed, state.setup.clone(), faults);
+        let Trial { outcome, violation, is_repeated_stall } =
+            state.trials.run(&plan, &format!("seed {seed}")).await?;
+
+        if let Some(violation) = violation {
+            let baseline = state.trials.baseline.clone();
+            let replayed = self
+                .pursue(Failed { plan, baseline, outcome, violation, is_repeated_stall })
+                .await?;
+            let is_reliable = replayed.finding.replays_failed == replayed.finding.replays;
+
+            state.findings.push(replayed);
+            if is_reliable || state.findings.len() == FINDINGS_MAX {
+                return Ok(ControlFlow::Break(()));
+            }
+            show("it does not fail each time, so the search goes on");
+            return Ok(ControlFlow::Continue(()));
+        }
+
+        let report = &mut state.trials.report;
+        let ending = report.timeline.insert(outcome).ending.clone();
+        if let Ending::Stalled(why, _) = ending
+            && state.findings.is_empty()
+        {
+            report.conclude(Verdict::Inconclusive, format!("seed {seed} stalls: {why}"));
+            state.stalled = Some(plan);
+            return Ok(ControlFlow::Break(()));
+        }
+        Ok(ControlFlow::Continue(()))
     }
 
     async fn pursue(&self, mut failed: Failed) -> Result<Replayed, Failure> {
@@ -131,7 +176,9 @@ impl Search<'_> {
         let records_before = failed.plan.setup.inputs().count();
         let deadline = Instant::now().checked_add(self.shrink_time);
 
-        for part in PARTS {
+        // Each run of a stall takes all of `--patience`, which less input is not worth.
+        let parts = if failed.is_repeated_stall { &[Part::Faults][..] } else { &PARTS };
+        for &part in parts {
             for candidate in candidates(&failed.plan, part) {
                 let has_time = deadline.is_none_or(|deadline| Instant::now() < deadline);
                 if has_time && self.try_smaller(&mut failed, candidate, part).await? {
@@ -140,18 +187,20 @@ impl Search<'_> {
             }
         }
 
-        let Failed { plan, baseline, outcome, violation } = failed;
-        let mut replays_failed = 0;
-        for replay in 1..=self.replays {
+        let Failed { plan, baseline, outcome, violation, is_repeated_stall } = failed;
+        let replays = replay_count(self.replays, is_repeated_stall);
+        let replays_done = u32::from(is_repeated_stall);
+        let mut replays_failed = replays_done;
+        for replay in replays_done + 1..=replays {
             let again = run(&self.env, &plan.setup, &plan.faults, Some(&baseline)).await?;
             let has_failed = find_kind(&plan, &baseline, &again, violation.kind).is_some();
             replays_failed += u32::from(has_failed);
             let result = if has_failed { "violated" } else { "not violated" };
-            show(&format!("replay {replay} of {}: {result}", self.replays));
+            show(&format!("replay {replay} of {replays}: {result}"));
         }
 
         let explanation = explain(&plan, &baseline, &outcome, &violation);
-        let finding = Finding::new(&plan, explanation, self.replays, replays_failed);
+        let finding = Finding::new(&plan, explanation, replays, replays_failed);
         Ok(Replayed {
             plan,
             finding: Finding { faults_before, records_before, ..finding },
@@ -177,7 +226,10 @@ impl Search<'_> {
         let own_baseline = match part {
             Part::Faults => None,
             Part::Instances | Part::Input => match learn(&self.env, &mut candidate.setup).await? {
-                Ok((baseline, _)) => Some(baseline),
+                Ok((mut baseline, _)) => {
+                    baseline.stable_part.inherit(&failed.baseline.stable_part);
+                    Some(baseline)
+                }
                 Err(_) => return Ok(false),
             },
         };
@@ -205,33 +257,45 @@ impl Search<'_> {
 }
 
 fn find_kind(plan: &Plan, baseline: &Baseline, outcome: &Outcome, kind: Kind) -> Option<Violation> {
-    verdict::find(&plan.setup, baseline, outcome).filter(|violation| violation.kind == kind)
+    verdict::find(&plan.setup, baseline, outcome)
+        .or_else(|| verdict::of_stall(&plan.setup, baseline, outcome))
+        .filter(|violation| violation.kind == kind)
+}
+
+fn replay_count(requested: Option<u32>, is_repeated_stall: bool) -> u32 {
+    requested.unwrap_or(if is_repeated_stall { 1 } else { REPLAYS })
 }
 
 pub async fn replay(
     env: &TokioEnv,
     mut plan: Plan,
     path: &Path,
-    replays: u32,
+    requested: Option<u32>,
 ) -> Result<Report, Failure> {
     show(&format!("replaying: {}", plan.setup.command.join(" ")));
     let mut report = Report::new(&plan.setup);
     let Some(baseline) = begin(env, &mut plan.setup, &mut report).await? else { return Ok(report) };
 
+    let mut trials = Trials { env, baseline, report };
     let mut first_failure = None;
+    let mut replays = 0;
     let mut replays_failed = 0;
-    for replay in 1..=replays {
-        let outcome =
-            attempt(env, &plan, &baseline, &format!("replay {replay}"), &mut report).await?;
-        match verdict::find(&plan.setup, &baseline, &outcome) {
+    let mut has_stalled = false;
+    while replays < replay_count(requested, has_stalled) {
+        replays += 1;
+        let trial = trials.run(&plan, &format!("replay {replays}")).await?;
+        has_stalled |= trial.is_repeated_stall;
+
+        match trial.violation {
             Some(violation) => {
                 replays_failed += 1;
-                first_failure.get_or_insert((outcome, violation));
+                first_failure.get_or_insert((trial.outcome, violation));
             }
-            None => report.timeline = Some(outcome),
+            None => trials.report.timeline = Some(trial.outcome),
         }
     }
 
+    let Trials { baseline, mut report, .. } = trials;
     match first_failure {
         None => report.conclude_without_violation("replay"),
         Some((outcome, violation)) => {
@@ -242,177 +306,4 @@ pub async fn replay(
     }
     report.plan = Some(path.display().to_string());
     Ok(report)
-}
-
-/// One run with faults, with a line of progress.
-async fn attempt(
-    env: &TokioEnv,
-    plan: &Plan,
-    baseline: &Baseline,
-    name: &str,
-    report: &mut Report,
-) -> Result<Outcome, Failure> {
-    let outcome = run(env, &plan.setup, &plan.faults, Some(baseline)).await?;
-    let is_violated = verdict::find(&plan.setup, baseline, &outcome).is_some();
-    let reported = RunReport::new(name, plan, &outcome, is_violated);
-
-    let faults = Vec::from_iter(plan.faults.iter().map(narration::planned)).join("; ");
-    show(&format!("{name}: {} in {:.1} s: {faults}", reported.result.name(), reported.seconds));
-    report.runs.push(reported);
-
-    add_hazards(&plan.setup, &outcome, report);
-    note_outages(plan, &outcome, report);
-    for doubt in verdict::doubts(&plan.setup, baseline, &outcome.outputs)
-        .into_iter()
-        .filter(|_| !is_violated)
-    {
-        match doubt {
-            Doubt::UnknownLetters => report.add_note(
-                "some dead letters have the id of no output, so each has excused any one missing output. Keep the input's key in them",
-            ),
-            Doubt::OtherValue { id, value } => {
-                let example = format!("in {name} the output {id} is {value}, unlike without faults");
-                report.add_hazard(Hazard::OtherValue, &example);
-            }
-        }
-    }
-    Ok(outcome)
-}
-
-fn add_hazards(setup: &Setup, outcome: &Outcome, report: &mut Report) {
-    for (hazard, example) in hazards::find(&outcome.steps) {
-        let is_intended = setup.expect == Promise::AtMostOnce
-            && matches!(hazard, Hazard::EarlyCommit | Hazard::WeakAcks);
-        if !is_intended {
-            report.add_hazard(hazard, &example);
-        }
-    }
-}
-
-fn note_outages(plan: &Plan, outcome: &Outcome, report: &mut Report) {
-    for step in &outcome.steps {
-        if let Event::Ended { number, cause: Cause::Limit } = step.event
-            && let Disturbance::Traffic(fault) = &plan.faults[number].fault
-            && (fault.action, fault.when.point, fault.until)
-                == (Action::Refuse, Point::Produce, Until::ClientGivesUp)
-        {
-            let note = format!(
-                "a failed delivery may be untested: the program has retried throughout an outage of {} s. If that is its \
-                 client library, lower delivery.timeout.ms (librdkafka: message.timeout.ms), or raise --outage",
-                fault.limit_ms as f64 / 1000.0
-            );
-            report.add_note(&note);
-        }
-    }
-}
-
-/// The runs without faults. `None` if they conclude the report.
-async fn begin(
-    env: &TokioEnv,
-    setup: &mut Setup,
-    report: &mut Report,
-) -> Result<Option<Baseline>, Failure> {
-    show("running without faults");
-    let (baseline, outcome) = match learn(env, setup).await? {
-        Ok(learned) => learned,
-        Err(Inconclusive { why, outcome }) => {
-            report.conclude(Verdict::Inconclusive, format!("without faults: {why}"));
-            report.timeline = Some(*outcome);
-            return Ok(None);
-        }
-    };
-
-    let id = |expression: &Option<String>| expression.clone().unwrap_or_else(|| "key".to_owned());
-    let mut line = format!("without faults: {}", plural(outcome.inputs.len(), "input"));
-    if !setup.outputs.is_empty() {
-        line += &format!(
-            " by {}, {} by {}",
-            id(&setup.input_id),
-            plural(outcome.outputs.len(), "output"),
-            id(&setup.output_id)
-        );
-    }
-    show(&format!("{line}, in {:.1} s", outcome.took.as_secs_f64()));
-
-    if !baseline.commits_all {
-        report.add_note(
-            "the program does not commit all its input while it runs, so each run ends after a silence",
-        );
-    }
-    let counts_outputs = setup.compare == Comparison::Counts && !setup.outputs.is_empty();
-    if counts_outputs && verdict::has_indistinct_outputs(&baseline) {
-        report.add_note(
-            "some outputs have the same id and cannot be told apart, so a duplicate can hide a loss. Add --output-id",
-        );
-    }
-    if counts_outputs && baseline.matched_ids.is_empty() && !setup.waves.is_empty() {
-        report.add_note(
-            "no output has the id of an input, so explanations say less. Add --input-id and --output-id",
-        );
-    }
-    add_hazards(setup, &outcome, report);
-    report.timeline = Some(outcome);
-    Ok(Some(baseline))
-}
-
-/// Fills in the ids that the setup leaves open. Also returns the last run.
-async fn learn(
-    env: &TokioEnv,
-    setup: &mut Setup,
-) -> Result<Result<(Baseline, Outcome), Inconclusive>, Failure> {
-    let mut earlier = Vec::new();
-    loop {
-        let mut outcome = run(env, setup, &[], None).await?;
-        let inconclusive = |why: String, outcome: Outcome| {
-            Ok(Err(Inconclusive { why, outcome: Box::new(outcome) }))
-        };
-        if let Some(why) = defect_of_baseline(setup, &outcome) {
-            return inconclusive(why, outcome);
-        }
-
-        if earlier.is_empty() {
-            let found = find_ids(setup, &outcome.outputs);
-            setup.input_id = found.input;
-            setup.output_id = found.output;
-
-            let mut ids = setup.ids();
-            outcome
-                .outputs
-                .iter_mut()
-                .for_each(|output| output.id = ids.of(&output.topic, &output.record));
-        }
-
-        let compared =
-            earlier.iter().map(|outputs: &Vec<_>| Baseline::new(setup, outputs, &outcome));
-        match compared.reduce(Result::or) {
-            Some(Ok(baseline)) if setup.ordered && !verdict::has_order(&baseline) => {
-                let why = "--ordered needs keys with several different outputs, in the same order in each run";
-                return inconclusive(why.to_owned(), outcome);
-            }
-            Some(Ok(baseline)) => return Ok(Ok((baseline, outcome))),
-            Some(Err(difference)) if earlier.len() + 1 == BASELINE_RUNS_MAX => {
-                return inconclusive(format!("the runs differ: {difference}"), outcome);
-            }
-            Some(Err(_)) | None => earlier.push(outcome.outputs),
-        }
-    }
-}
-
-fn defect_of_baseline(setup: &Setup, outcome: &Outcome) -> Option<String> {
-    if let Ending::Stalled(why) = &outcome.ending {
-        return Some(why.clone());
-    }
-    if let Some(said) = &outcome.check_failure {
-        return Some(format!("the check fails: {said}"));
-    }
-
-    let is_empty = |topic: &&String| outcome.outputs.iter().all(|output| output.topic != **topic);
-    if let Some(topic) = setup.outputs.iter().find(is_empty) {
-        return Some(format!("the program has written nothing to {topic}"));
-    }
-
-    let mut ids = setup.ids();
-    let mut outputs = outcome.outputs.iter().filter(|output| setup.outputs.contains(&output.topic));
-    let unnamed = outputs.find(|output| ids.try_of(&output.topic, &output.record).is_none())?;
-    Some(format!("--output-id has no value for the output {}", unnamed.id))
 }

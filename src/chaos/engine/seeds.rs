@@ -1,5 +1,6 @@
-//! The faults of each seed. The first seeds try one fault each, the most telling first; later ones combine two or
-//! three. The seed also picks the records. Pure.
+//! The faults of each seed. The first seeds are the cells of the `coverage`, the next ones try one
+//! of the other faults each, and later ones combine two or three. The seed also picks the records.
+//! Pure.
 
 use std::time::Duration;
 
@@ -8,17 +9,22 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 use super::baseline::Baseline;
+use super::coverage::{Cell, Coverage, Mishap};
+use super::paths::Path;
 use super::plan::{Comparison, Disturbance, Input, Planned, Promise, Setup};
 use super::testbed::LOCK_MS;
 use crate::fault::Action::{
-    Crash, Delay, Disconnect, Fence, Late, MoveLeader, Rebalance, Refuse, RestartBroker, Terminate,
-    Throttle, TimeOut, Trickle, Zombie,
+    Crash, Delay, Deny, Disconnect, Fence, Late, MoveLeader, Rebalance, Refuse, RestartBroker,
+    Terminate, Throttle, TimeOut, Trickle, Zombie,
 };
 use crate::fault::Moment::{Request, Response};
 use crate::fault::Point::{Assignment, Commit, EndTransaction, Fetch, Produce};
 use crate::fault::{Action, Fault, Moment, Point, Trigger, Until};
+use crate::ids::default_id;
 
 const SHORT_MS: u64 = 700;
+/// A denial outlasts the few quick retries after which a program may drop a record.
+const RETRIES_MS: u64 = 3000;
 /// For another member to take over: a classic group learns of a rebalance by a heartbeat, every 3 s.
 const TAKEOVER_MS: u64 = 6000;
 const COMMIT_WAIT_MS_MAX: u64 = 8000;
@@ -31,7 +37,7 @@ pub struct Choices {
     pub duplicates_input: bool,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Template {
     Traffic(Action, Moment, Point, Lasts),
     /// A crash before anything is committed.
@@ -47,30 +53,31 @@ enum Lasts {
     UntilCommitted,
     UntilClosed,
     UntilRetried,
+    SomeRetries,
     Outage,
     /// Until the transaction times out, or the locks of a share group expire.
     Expiry,
 }
 
-const SWEEP: [Template; 36] = {
+/// Each attempt is written, and the client may give up and have the record sent again.
+const LASTING_TIMEOUT: Template = Template::Traffic(TimeOut, Response, Produce, Lasts::Outage);
+
+/// The faults besides those of the coverage, with the most telling one first.
+const SWEEP: [Template; 31] = {
     use Lasts::{Briefly, Expiry, Once, Outage, UntilClosed, UntilCommitted, UntilRetried};
     use Template::Traffic;
     [
-        Traffic(Crash, Request, Produce, UntilCommitted),
-        Traffic(Crash, Request, Commit, Once),
-        Traffic(Refuse, Request, Produce, Outage),
-        Traffic(TimeOut, Response, Produce, Once),
-        Traffic(Crash, Response, Commit, Once),
         Traffic(Zombie, Request, Produce, UntilCommitted),
         Template::AbortedInput,
         Template::DuplicateInput,
         Template::FirstFetch,
         Traffic(Rebalance, Request, Commit, Once),
-        Traffic(Crash, Response, EndTransaction, Once),
+        // This denial names no topic, so it also reaches a write that only follows a failed one.
+        Traffic(Deny, Request, Produce, Outage),
+        Traffic(Refuse, Request, Produce, Outage),
         Traffic(Refuse, Request, Produce, Once),
-        Traffic(TimeOut, Response, Produce, Outage),
+        LASTING_TIMEOUT,
         Traffic(Terminate, Request, Produce, UntilClosed),
-        Traffic(Fence, Request, EndTransaction, Once),
         Traffic(TimeOut, Response, EndTransaction, Outage),
         Traffic(Disconnect, Request, Produce, Once),
         Traffic(Delay, Request, Commit, Expiry),
@@ -109,8 +116,15 @@ pub struct Seeds<'a> {
     pub choices: &'a Choices,
 }
 
-/// A record at which a fault can fire.
-#[derive(Clone)]
+/// A fault, and the path that it must strike if it has one.
+#[derive(Clone, Copy)]
+struct Entry<'a> {
+    template: Template,
+    path: Option<&'a Path>,
+}
+
+/// A record at which a fault can fire. The default is the first record that comes.
+#[derive(Clone, Default)]
 struct Aim {
     wave: usize,
     input: Option<String>,
@@ -120,24 +134,69 @@ struct Aim {
 impl Seeds<'_> {
     pub fn draw(&self, seed: u64) -> Vec<Planned> {
         let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
-        let sweep: Vec<Template> =
-            SWEEP.into_iter().filter(|template| self.fits(*template)).collect();
-        let aims = self.aims();
+        let coverage = Coverage::new(self.baseline);
+        let mut sweep = Vec::from_iter(coverage.cells().iter().map(|cell| self.entry(cell)));
+        sweep
+            .extend(self.other_faults().into_iter().map(|template| Entry { template, path: None }));
 
         let single = seed.checked_sub(1).and_then(|index| sweep.get(index as usize));
-        let templates: Vec<Template> = match single {
-            Some(template) => vec![*template],
+        let entries: Vec<Entry<'_>> = match single {
+            Some(entry) => vec![*entry],
             None => {
                 let count = random.random_range(2..=3);
                 sweep.sample(&mut random, count).copied().collect()
             }
         };
 
-        let place =
-            |template: Template| Some(self.place(template, aims.choose(&mut random)?.clone()));
-        let mut faults: Vec<Planned> = templates.into_iter().filter_map(place).collect();
+        let place = |entry: Entry<'_>| {
+            let aim = self.aims(entry.path).choose(&mut random).cloned();
+            self.place(entry, aim.unwrap_or_default())
+        };
+        let mut faults: Vec<Planned> = entries.into_iter().map(place).collect();
         faults.sort_by_key(|planned| planned.wave);
         faults
+    }
+
+    /// The fault of a cell at the first call of its path, for a seed whose record took another one.
+    pub fn at_first_call(&self, cell: &Cell) -> Vec<Planned> {
+        vec![self.place(self.entry(cell), Aim::default())]
+    }
+
+    fn entry<'c>(&self, cell: &'c Cell) -> Entry<'c> {
+        use Template::Traffic;
+
+        let template = match (cell.fault, cell.path.point) {
+            (Mishap::KilledBefore, Produce) => {
+                Traffic(Crash, Request, Produce, Lasts::UntilCommitted)
+            }
+            (Mishap::KilledBefore, point) => Traffic(Crash, Request, point, Lasts::Once),
+            (Mishap::KilledAfter, point) => Traffic(Crash, Response, point, Lasts::Once),
+            (Mishap::TimesOut, point) => Traffic(TimeOut, Response, point, Lasts::Once),
+            (Mishap::Fails, Produce) if self.may_deny_again() => {
+                Traffic(Deny, Request, Produce, Lasts::SomeRetries)
+            }
+            (Mishap::Fails, Produce) => Traffic(Deny, Request, Produce, Lasts::Once),
+            (Mishap::Fails, point) => Traffic(Fence, Request, point, Lasts::Once),
+        };
+        Entry { template, path: Some(&cell.path) }
+    }
+
+    /// A share consumer that rightly releases a record after each denial would use up its deliveries.
+    fn may_deny_again(&self) -> bool {
+        !self.baseline.habits.has_share_group
+    }
+
+    fn other_faults(&self) -> Vec<Template> {
+        let mut templates =
+            Vec::from_iter(SWEEP.into_iter().filter(|template| self.fits(*template)));
+
+        // That fault takes long and finds duplicates, so it comes last where those are allowed or aborted.
+        if self.setup.expect == Promise::AtLeastOnce
+            || self.baseline.habits.points.contains(&EndTransaction)
+        {
+            templates.sort_by_key(|template| *template == LASTING_TIMEOUT);
+        }
+        templates
     }
 
     fn fits(&self, template: Template) -> bool {
@@ -153,8 +212,9 @@ impl Seeds<'_> {
             }
             Template::DuplicateInput => self.choices.duplicates_input,
             Template::Traffic(_, _, point, _) if !uses(point) => false,
-            // A producer without input has no way to learn where it was.
-            Template::Traffic(action, ..) if action.signals_process() => has_input,
+            // Nothing in Kafka hands the work of a frozen producer to another process.
+            Template::Traffic(Zombie, ..) => has_input,
+            Template::Traffic(Deny, ..) => self.may_deny_again(),
             Template::Traffic(Rebalance, ..) => uses(Assignment),
             Template::Traffic(Late, ..) => !uses(EndTransaction),
             Template::Traffic(Trickle, ..) => !habits.has_share_group,
@@ -186,15 +246,53 @@ impl Seeds<'_> {
         expiry_ms.map(|ms| ms + SHORT_MS)
     }
 
-    /// The best records: before the last wave, with an output, followed by their key if the order counts, and in a
-    /// partition that the last wave reaches.
-    fn aims(&self) -> Vec<Aim> {
-        let waves = &self.setup.waves;
-        let Some(last_wave) = waves.last() else {
-            let outputs = self.baseline.outputs.iter().map(|output| Some(output.id.clone()));
-            let outputs = outputs.chain(self.baseline.outputs.is_empty().then_some(None));
-            return outputs.map(|output| Aim { wave: 0, input: None, output }).collect();
+    /// The records that take a path. It may be unknown which ones do.
+    fn aims(&self, path: Option<&Path>) -> Vec<Aim> {
+        let topic = path.and_then(|path| path.topic.as_ref());
+        let is_commit = path.is_some_and(|path| path.point == Commit);
+
+        if self.setup.waves.is_empty() {
+            let outputs = self.baseline.outputs.iter();
+            let outputs = outputs.filter(|output| topic.is_none_or(|topic| *topic == output.topic));
+            return outputs
+                .map(|output| Aim { output: Some(output.id.clone()), ..Aim::default() })
+                .collect();
+        }
+
+        let with_any_output = |aim: Aim| {
+            let output = aim.input.clone().filter(|id| self.baseline.matched_ids.contains_key(id));
+            Aim { output, ..aim }
         };
+        match topic {
+            None => self.best_aims(&|_, aim| Some(with_any_output(aim))),
+            Some(topic) if is_commit => {
+                self.best_aims(&|input, aim| (input.topic == *topic).then(|| with_any_output(aim)))
+            }
+            Some(topic) => self.aims_of_writes(topic),
+        }
+    }
+
+    fn aims_of_writes(&self, topic: &String) -> Vec<Aim> {
+        let written = &self.baseline.calls.writes[topic].ids;
+        let aims = self.best_aims(&|input, aim| {
+            // In a topic that no flag names, the id of a record is its key.
+            let mut ids = aim.input.clone().into_iter().chain([default_id(&input.record())]);
+            let output = ids.find(|id| written.contains(id))?;
+            Some(Aim { output: Some(output), ..aim })
+        });
+
+        // The main output is most likely written in each wave, unlike the other topics.
+        if aims.is_empty() && self.setup.outputs.first() == Some(topic) {
+            return self.best_aims(&|_, aim| Some(aim));
+        }
+        aims
+    }
+
+    /// The best records that `select` takes: before the last wave, with an output, followed by
+    /// their key if the order counts, and in a partition that the last wave reaches.
+    fn best_aims(&self, select: &dyn Fn(&Input, Aim) -> Option<Aim>) -> Vec<Aim> {
+        let waves = &self.setup.waves;
+        let last_wave = waves.last().expect("the program has input");
 
         let mut ids = self.setup.ids();
         let mut best = Vec::new();
@@ -202,28 +300,36 @@ impl Seeds<'_> {
         for (wave, inputs) in waves.iter().enumerate() {
             for (index, input) in inputs.iter().enumerate() {
                 let id = ids.of(&input.topic, &input.record());
-                let output = self.baseline.matched_ids.contains_key(&id).then(|| id.clone());
+                let Some(aim) = select(input, Aim { wave, input: Some(id), output: None }) else {
+                    continue;
+                };
+
                 let is_followed = last_wave.iter().any(|later: &Input| {
                     later.topic == input.topic && later.partition == input.partition
                 });
                 let key = input.record().key;
                 let has_order = self.setup.ordered
                     && inputs[index + 1..].iter().any(|later| later.record().key == key);
-                let merits =
-                    [wave + 1 < waves.len(), output.is_some(), has_order, is_followed, wave > 0];
+                let merits = [
+                    wave + 1 < waves.len(),
+                    aim.output.is_some(),
+                    has_order,
+                    is_followed,
+                    wave > 0,
+                ];
                 let score = merits.into_iter().fold(0, |score, holds| 2 * score + u32::from(holds));
 
                 if score > best_score {
                     best_score = score;
                     best.clear();
                 }
-                best.extend((score == best_score).then_some(Aim { wave, input: Some(id), output }));
+                best.extend((score == best_score).then_some(aim));
             }
         }
         best
     }
 
-    fn place(&self, template: Template, aim: Aim) -> Planned {
+    fn place(&self, Entry { template, path }: Entry<'_>, aim: Aim) -> Planned {
         let traffic = |wave: usize, action: Action, when: Trigger, lasts: Lasts| {
             let fault = Fault {
                 action,
@@ -233,13 +339,7 @@ impl Seeds<'_> {
             };
             Planned { wave, fault: Disturbance::Traffic(fault) }
         };
-        let any = |point: Point| Trigger {
-            moment: Response,
-            point,
-            input: None,
-            output: None,
-            sample: None,
-        };
+        let any = |point: Point| Trigger::any(Response, point);
 
         match template {
             Template::AbortedInput => Planned { wave: aim.wave, fault: Disturbance::AbortedInput },
@@ -251,13 +351,14 @@ impl Seeds<'_> {
                 traffic(0, action, any(Assignment), lasts)
             }
             Template::Traffic(action, moment, point, lasts) => {
-                let output = aim.output.filter(|_| matches!(point, Produce | EndTransaction));
-                traffic(
-                    aim.wave,
-                    action,
-                    Trigger { moment, point, input: aim.input, output, sample: None },
-                    lasts,
-                )
+                let when = Trigger {
+                    topic: path.and_then(|path| path.topic.clone()),
+                    group: path.and_then(|path| path.group.clone()),
+                    input: aim.input,
+                    output: aim.output.filter(|_| matches!(point, Produce | EndTransaction)),
+                    ..Trigger::any(moment, point)
+                };
+                traffic(aim.wave, action, when, lasts)
             }
         }
     }
@@ -274,6 +375,7 @@ impl Seeds<'_> {
             Lasts::UntilCommitted | Lasts::UntilClosed => {
                 PROMPT_COMMIT.as_millis() as u64 + SHORT_MS
             }
+            Lasts::SomeRetries => RETRIES_MS.min(self.choices.outage.as_millis() as u64),
             Lasts::Outage => self.choices.outage.as_millis() as u64,
             Lasts::Expiry => {
                 self.expiry_ms().expect("the template fits").min(OUTAGE_MAX.as_millis() as u64)
@@ -290,7 +392,7 @@ impl Lasts {
             Lasts::UntilCommitted => Until::Committed,
             Lasts::UntilClosed => Until::ClientCloses,
             Lasts::UntilRetried => Until::RetrySucceeds,
-            Lasts::Outage => Until::ClientGivesUp,
+            Lasts::SomeRetries | Lasts::Outage => Until::ClientGivesUp,
         }
     }
 }

@@ -20,6 +20,7 @@ use crate::ids::Ids;
 use crate::proxy::Proxy;
 use crate::relay::{FindProcess, Relay, Route};
 
+mod schemas;
 pub mod strikes;
 pub mod topics;
 
@@ -58,6 +59,7 @@ pub struct Shape<'a> {
     pub port: Option<u16>,
     /// As `KEY=VALUE`.
     pub options: &'a [String],
+    pub scram_password: Option<&'a str>,
 }
 
 pub struct Testbed {
@@ -107,6 +109,11 @@ impl Testbed {
             to: *to,
         });
         let relay = Relay::start(&erased, Proxy::new(ids), routes.collect(), find_process);
+
+        // With this option the user has given the logins to the brokers.
+        if !shape.options.iter().any(|option| option.contains("listener.security.protocol.map")) {
+            relay.with(|proxy| proxy.accept_logins(shape.scram_password));
+        }
 
         let servers = cluster.bootstrap_servers();
         let addresses = servers.split(',').filter_map(parse_address);

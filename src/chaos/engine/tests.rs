@@ -9,13 +9,14 @@ use ottla_base::types::Instant;
 use ottla_protocol::records::record::Record;
 
 use super::baseline::{Baseline, find_ids};
+use super::coverage::Coverage;
 use super::hazards::{self, Hazard};
 use super::plan::{Comparison, Data, Disturbance, Input, Plan, Promise, Setup};
-use super::run::{Ending, Fed, Outcome, Output};
+use super::run::{Ending, Fed, Outcome, Output, Stall};
 use super::seeds::{Choices, Seeds};
 use super::shrink::{Part, candidates};
-use super::verdict::{self, Doubt, Kind};
-use crate::fault::Point;
+use super::verdict::{self, Kind};
+use crate::fault::{Action, Point};
 use crate::history::{
     Call, Commit, DeliveredRecord, Delivery, Event, Place, Position, ProcessNumber, Produce, Reply,
     Step,
@@ -29,6 +30,7 @@ fn setup(expect: Promise) -> Setup {
         value: Some(Data(format!(r#"{{"id":"o{number}","n":{number}}}"#).into())),
         headers: vec![],
         timestamp_ms: None,
+        decoded: None,
     };
     Setup {
         command: vec!["true".to_owned()],
@@ -46,6 +48,10 @@ fn setup(expect: Promise) -> Setup {
         reset: None,
         check: None,
         patience_ms: 1000,
+        ignored_fields: vec![],
+        scram_password: None,
+        schemas: vec![],
+        decodes_records: true,
         waves: (1..=4).map(|number| vec![input(number)]).collect(),
     }
 }
@@ -68,6 +74,7 @@ fn outcome(words: &str) -> Outcome {
     };
     let fed = |offset| Fed {
         id: format!("k{offset}"),
+        record: Record::default(),
         position: Position { place: place("in"), offset },
         is_committed: true,
     };
@@ -77,6 +84,7 @@ fn outcome(words: &str) -> Outcome {
         steps: vec![],
         inputs: (1..=4).map(fed).collect(),
         outputs: words.split_whitespace().map(output).collect(),
+        has_shifted_input: false,
         check_failure: None,
         fired: BTreeSet::new(),
         groups: BTreeMap::new(),
@@ -86,7 +94,7 @@ fn outcome(words: &str) -> Outcome {
 }
 
 fn baseline(setup: &Setup, words: &str) -> Baseline {
-    Baseline::new(setup, &outcome(words).outputs, &outcome(words)).unwrap()
+    Baseline::new(setup, &outcome(words), &outcome(words)).unwrap()
 }
 
 fn kind(setup: &Setup, expected: &str, run: &Outcome) -> Option<Kind> {
@@ -99,7 +107,7 @@ fn each_promise_forbids_its_own_differences() {
     let doubled = Some(Kind::Doubled);
     for (actual, by_promise) in [
         ("k1=a k2=b k2=c", [None, None, None]),
-        ("k1=other k2=c k2=b", [None, None, None]),
+        ("k1=other k2=c k2=b", [None, Some(Kind::WrongValue), None]),
         ("k2=b k2=c", [lost, lost, None]),
         ("k1=a k1=a k2=b k2=c", [None, doubled, doubled]),
         ("k1=a k2=b k2=b", [lost, lost, doubled]),
@@ -130,17 +138,69 @@ fn a_dead_letter_may_be_a_copy_of_its_input() {
 }
 
 #[test]
-fn what_cannot_be_judged_is_a_doubt() {
-    let setup = setup(Promise::ExactlyOnce);
-    let doubts =
-        |words| verdict::doubts(&setup, &baseline(&setup, "k1=a"), &outcome(words).outputs);
+fn a_dead_letter_excuses_only_its_own_record() {
+    let setup = setup(Promise::AtLeastOnce);
+    for (actual, expected) in [
+        ("!k1=bad !k1=bad k3=c", Some(Kind::Lost)),
+        ("!k1=bad !k1=again k3=c", Some(Kind::Lost)),
+        ("!k1=bad !k4=filtered k3=c", Some(Kind::Lost)),
+        (r#"!k1=bad !x={"failed":{"n":3,"id":"o3"}} k3=c"#, Some(Kind::Lost)),
+        (r#"!k1=bad !x={"failed":{"n":2,"id":"o2"}} k3=c"#, None),
+        ("!k1=bad !x=failed:k2 k3=c", None),
+    ] {
+        let usual = "!k1=bad k2=b k3=c";
+        assert_eq!(kind(&setup, usual, &outcome(actual)), expected, "{actual}");
+        assert!(!verdict::is_undecided(&setup, &baseline(&setup, usual), &outcome(actual).outputs));
+    }
+}
 
-    assert_eq!(doubts("k1=a"), []);
-    assert_eq!(doubts("!other=a"), [Doubt::UnknownLetters]);
+#[test]
+fn a_dead_letter_that_names_no_record_leaves_a_loss_undecided() {
+    let setup = setup(Promise::AtLeastOnce);
+    let is_undecided =
+        |words| verdict::is_undecided(&setup, &baseline(&setup, "k1=a"), &outcome(words).outputs);
+
+    assert!(is_undecided("!other=a") && !is_undecided("!other=a k1=a"));
+    assert_eq!(kind(&setup, "k1=a", &outcome("!other=a")), None);
+}
+
+#[test]
+fn under_exactly_once_each_stable_field_counts_unless_it_is_ignored() {
+    let run =
+        |total: u8, at: u8| outcome(&format!(r#"k1={{"sums":[{{"total":{total},"at":{at}}}]}}"#));
+    let exact = setup(Promise::ExactlyOnce);
+    let mut baseline = Baseline::new(&exact, &run(5, 1), &run(5, 2)).unwrap();
+
+    assert_eq!(verdict::find(&exact, &baseline, &run(5, 3)), None);
+    assert_eq!(verdict::find(&exact, &baseline, &run(4, 3)).unwrap().kind, Kind::WrongValue);
     assert_eq!(
-        doubts("k1=ERROR"),
-        [Doubt::OtherValue { id: "k1".to_owned(), value: "'ERROR'".to_owned() }]
+        verdict::changes(&exact, &baseline, &run(4, 3).outputs)[0].text(),
+        "value.sums.total is '4', and without faults '5'"
     );
+
+    let lenient = Setup { ignored_fields: vec!["value.sums".to_owned()], ..exact.clone() };
+    let without_field = Baseline::new(&lenient, &run(5, 1), &run(5, 2)).unwrap();
+    assert_eq!(verdict::find(&lenient, &without_field, &run(4, 3)), None);
+
+    baseline.stable_part.narrow(&baseline.outputs, &run(6, 4).outputs);
+    assert_eq!(verdict::find(&exact, &baseline, &run(4, 3)), None, "a third run has changed it");
+}
+
+#[test]
+fn a_stall_is_a_finding_only_if_an_output_is_owed_after_all_patience() {
+    let setup = setup(Promise::AtLeastOnce);
+    let found = |words, stall| {
+        let run = Outcome {
+            ending: Ending::Stalled(String::new(), stall),
+            fired: [0].into(),
+            ..outcome(words)
+        };
+        verdict::of_stall(&setup, &baseline(&setup, "k1=a k2=b"), &run).map(|found| found.kind)
+    };
+
+    assert_eq!(found("k1=a", Stall::Silent), Some(Kind::Stalled));
+    assert_eq!(found("k1=a", Stall::Unproven), None);
+    assert_eq!(found("k1=a k2=b", Stall::Silent), None);
 }
 
 #[test]
@@ -149,7 +209,7 @@ fn a_duplicate_hides_no_loss_behind_timestamps() {
     let run = |lines: [u8; 2], at: u8| {
         outcome(&lines.map(|line| format!(r#"k1={{"line":{line},"at":{at}}}"#)).join(" "))
     };
-    let baseline = Baseline::new(&setup, &run([0, 1], 1).outputs, &run([0, 1], 2)).unwrap();
+    let baseline = Baseline::new(&setup, &run([0, 1], 1), &run([0, 1], 2)).unwrap();
 
     assert_eq!(verdict::find(&setup, &baseline, &run([0, 1], 3)), None);
     assert_eq!(verdict::find(&setup, &baseline, &run([1, 1], 3)).unwrap().kind, Kind::Lost);
@@ -184,7 +244,8 @@ fn an_aggregate_is_judged_by_its_last_value() {
 
 #[test]
 fn a_stall_is_a_loss_only_where_the_input_is_committed() {
-    let mut stalled = Outcome { ending: Ending::Stalled(String::new()), ..outcome("k1=a") };
+    let mut stalled =
+        Outcome { ending: Ending::Stalled(String::new(), Stall::Silent), ..outcome("k1=a") };
     assert_eq!(kind(&setup(Promise::AtLeastOnce), "k1=a k2=b", &stalled), Some(Kind::Lost));
 
     stalled.inputs[1].is_committed = false;
@@ -197,9 +258,13 @@ fn steps(events: Vec<Event>) -> Vec<Step> {
 }
 
 fn write() -> Arc<Call> {
-    let ids = vec!["k1".to_owned()];
+    write_to("out", "k1")
+}
+
+fn write_to(topic: &str, id: &str) -> Arc<Call> {
+    let ids = vec![id.to_owned()];
     Arc::new(Call::Produce(Produce {
-        place: place("out"),
+        place: place(topic),
         ids,
         checksum: 0,
         acks: -1,
@@ -243,6 +308,11 @@ fn commits_are_hazards_when_they_are_early_skip_or_go_back() {
         found(&[Event::Applied(commit(2)), Event::Applied(commit(1))]),
         [Hazard::CommitBackwards]
     );
+
+    let handed_over = Event::Replied(write_to("retries", "other"), Reply::Ok);
+    let retried =
+        Event::Delivered(Delivery { place: place("retries"), records: vec![], offset_end: 1 });
+    assert_eq!(found(&[handed_over, Event::Sent(commit(1)), retried, written()]), []);
 }
 
 #[test]
@@ -280,4 +350,33 @@ fn each_seed_gives_one_legal_plan_that_is_read_back_and_shrinks() {
             assert_eq!(read.faults, smaller.faults);
         }
     }
+}
+
+#[test]
+fn the_first_seeds_strike_each_topic_at_a_record_that_goes_there() {
+    let setup = setup(Promise::AtLeastOnce);
+    let calls = [write(), write_to("unnamed", "k4"), commit(4)];
+    let run = Outcome { steps: steps(calls.map(Event::Sent).into()), ..outcome("k1=a") };
+    let baseline = Baseline::new(&setup, &run, &run).unwrap();
+
+    let mut coverage = Coverage::new(&baseline);
+    (1..8).for_each(|seed| coverage.on_fired(seed));
+    assert_eq!(
+        coverage.lines(),
+        [
+            "  The program        killed before  killed after   fails          times out",
+            "  writes to out      seed 1         -              seed 4         seed 6",
+            "  writes to unnamed  seed 2         -              seed 5         seed 7",
+            "  commits in         seed 3         NOT TRIED      -              -",
+        ]
+    );
+
+    let choices = Choices { outage: Duration::from_secs(1), duplicates_input: false };
+    let planned = Seeds { setup: &setup, baseline: &baseline, choices: &choices }.draw(5).remove(0);
+    let Disturbance::Traffic(fault) = planned.fault else { panic!("a write is struck") };
+    assert_eq!((planned.wave, fault.action), (3, Action::Deny));
+    assert_eq!(
+        (fault.when.topic.unwrap(), fault.when.output.unwrap()),
+        ("unnamed".into(), "k4".into())
+    );
 }

@@ -5,16 +5,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use ottla_tools::escape::quoted;
 use serde::Serialize;
 
 use super::baseline::{Baseline, Mark};
 use super::letters::Letters;
 use super::plan::{Comparison, Promise, Setup};
-use super::run::{Ending, Outcome, Output};
-use super::values::StablePart;
-use crate::history::{Call, Event};
+use super::run::{Ending, Outcome, Output, Stall};
+use super::values::{Fields, differing_names, fields};
+use crate::history::{Call, Event, ProcessNumber};
 use crate::ids::short_text;
 
 /// In the order in which they are reported.
@@ -29,6 +28,8 @@ pub enum Kind {
     WrongValue,
     Unexpected,
     CheckFailed,
+    /// The program does not finish its work after a fault, in two runs.
+    Stalled,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,16 +42,17 @@ pub struct Name {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Violation {
     pub kind: Kind,
-    /// Empty for a failed check.
+    /// Empty for a failed check and for a stall.
     pub names: Vec<Name>,
 }
 
+/// An output with a field that differs from the runs without faults.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Doubt {
-    /// Each has excused one missing output.
-    UnknownLetters,
-    /// It may only say which process has written it, or when.
-    OtherValue { id: String, value: String },
+pub struct Change {
+    pub name: Name,
+    pub field: String,
+    pub expected: String,
+    pub actual: String,
 }
 
 type Groups<'a> = BTreeMap<Name, Vec<&'a Output>>;
@@ -79,14 +81,22 @@ fn group<'a>(outputs: &'a [Output], id_of: &dyn Fn(&Output) -> String) -> Groups
 
 /// The first kind that the run has.
 pub fn find(setup: &Setup, baseline: &Baseline, run: &Outcome) -> Option<Violation> {
-    let mut found = differences(setup, baseline, &run.outputs);
+    let letters = Letters::beyond(setup, baseline, &run.outputs);
+    let last_of_start = Some(ProcessNumber(setup.instances));
+    let has_begun_again =
+        setup.excuses_restarts() && run.steps.iter().any(|step| step.process > last_of_start);
+
+    let mut found = differences(setup, baseline, &run.outputs, &letters);
+    if may_be_in_letters(&found, &letters) {
+        found.remove(&Kind::Lost);
+    }
     found.retain(|kind, _| match kind {
         Kind::Lost | Kind::WrongValue => setup.expect != Promise::AtMostOnce,
-        Kind::Doubled => setup.expect != Promise::AtLeastOnce,
+        Kind::Doubled => setup.expect != Promise::AtLeastOnce && !has_begun_again,
         _ => true,
     });
 
-    if let Ending::Stalled(_) = run.ending {
+    if let Ending::Stalled(..) = run.ending {
         let inputs =
             |name: &Name| Vec::from_iter(run.inputs.iter().filter(|fed| fed.id == name.id));
         let has_all_inputs = run.inputs.len() >= setup.inputs().count();
@@ -99,6 +109,12 @@ pub fn find(setup: &Setup, baseline: &Baseline, run: &Outcome) -> Option<Violati
             found.entry(kind).or_default().retain(is_settled);
         }
     }
+
+    // A value may have the offset of its input, or a total that rightly lacks a dead letter.
+    if setup.compares_fields() && !run.has_shifted_input && letters.is_empty() {
+        let changed = changes(setup, baseline, &run.outputs).into_iter();
+        found.insert(Kind::WrongValue, changed.map(|change| change.name).collect());
+    }
     if setup.ordered {
         let keys = swaps(baseline, &run.outputs).into_iter().map(|swap| swap.key);
         found.insert(Kind::Reordered, keys.collect());
@@ -110,32 +126,99 @@ pub fn find(setup: &Setup, baseline: &Baseline, run: &Outcome) -> Option<Violati
     violation.or(run
         .check_failure
         .as_ref()
+        .filter(|_| !has_begun_again)
         .map(|_| Violation { kind: Kind::CheckFailed, names: Vec::new() }))
 }
 
-/// What is no violation, and yet not known to be right.
-pub fn doubts(setup: &Setup, baseline: &Baseline, outputs: &[Output]) -> Vec<Doubt> {
-    let mut doubts = Vec::new();
-    if Letters::beyond(setup, &baseline.outputs, outputs).unknown > 0 {
-        doubts.push(Doubt::UnknownLetters);
+/// What a stall shows if it repeats. A program that only owes a commit has kept its promise.
+pub fn of_stall(setup: &Setup, baseline: &Baseline, run: &Outcome) -> Option<Violation> {
+    let Ending::Stalled(_, stall) = run.ending else { return None };
+    if stall == Stall::Unproven || run.fired.is_empty() {
+        return None;
     }
 
-    let mark = |output: &Output| Mark::of(output, &baseline.stable_part);
-    let known: BTreeSet<Mark> = baseline.outputs.iter().map(mark).collect();
-    let mut compared = outputs.iter().filter(|output| {
-        setup.compare == Comparison::Counts && setup.outputs.contains(&output.topic)
-    });
-    if let Some(changed) = compared.find(|output| !known.contains(&mark(output))) {
-        let value = quoted(changed.record.value.as_deref().unwrap_or_default());
-        doubts.push(Doubt::OtherValue { id: changed.id.clone(), value });
+    let owes_outputs = !setup.outputs.is_empty() && setup.expect != Promise::AtMostOnce;
+    let is_stuck = match setup.waves.last() {
+        _ if owes_outputs => !has_all_outputs(setup, baseline, &run.outputs),
+        Some(last_wave) => {
+            let mut last_inputs = run.inputs.iter().rev().take(last_wave.len());
+            baseline.commits_all && last_inputs.all(|fed| !fed.is_committed)
+        }
+        None => true,
+    };
+    if !is_stuck {
+        return None;
     }
-    doubts
+
+    // A service without input has no commit that would show that it has given a record up.
+    let is_service_idle = setup.waves.is_empty() && !baseline.commits_all && stall == Stall::Silent;
+    let letters = Letters::beyond(setup, baseline, &run.outputs);
+    Some(match differences(setup, baseline, &run.outputs, &letters).remove(&Kind::Lost) {
+        Some(names) if is_service_idle && owes_outputs => Violation { kind: Kind::Lost, names },
+        _ => Violation { kind: Kind::Stalled, names: Vec::new() },
+    })
+}
+
+/// Whether outputs are missing, and dead letters that name no record may or may not be theirs.
+pub fn is_undecided(setup: &Setup, baseline: &Baseline, outputs: &[Output]) -> bool {
+    let letters = Letters::beyond(setup, baseline, outputs);
+    setup.expect != Promise::AtMostOnce
+        && may_be_in_letters(&differences(setup, baseline, outputs, &letters), &letters)
+}
+
+fn may_be_in_letters(found: &BTreeMap<Kind, Vec<Name>>, letters: &Letters) -> bool {
+    let lost_ids = found.get(&Kind::Lost).into_iter().flatten().map(|name| &name.id);
+    (1..=letters.unknown).contains(&BTreeSet::from_iter(lost_ids).len())
+}
+
+/// The first changed output of each id.
+pub fn changes(setup: &Setup, baseline: &Baseline, outputs: &[Output]) -> Vec<Change> {
+    let stable = |outputs: &[&Output]| {
+        Vec::from_iter(outputs.iter().map(|output| baseline.stable_part.of(output)))
+    };
+    let expected = by_id(&baseline.outputs);
+    let mut actual = by_id(outputs);
+    actual.retain(|name, _| {
+        setup.compare == Comparison::Counts && setup.outputs.contains(&name.topic)
+    });
+
+    let change = |(name, written): (Name, Vec<&Output>)| {
+        let known = stable(expected.get(&name)?);
+        Change::first(name, &known, &stable(&written))
+    };
+    actual.into_iter().filter_map(change).collect()
+}
+
+impl Change {
+    fn first(name: Name, expected: &[Fields], actual: &[Fields]) -> Option<Change> {
+        let known = BTreeSet::from_iter(expected);
+        let changed = actual.iter().find(|fields| !known.contains(fields))?;
+
+        let written = BTreeSet::from_iter(actual);
+        let distance =
+            |fields: &&Fields| (written.contains(fields), differing_names(fields, changed).len());
+        let closest = expected.iter().min_by_key(distance)?;
+        let field = differing_names(closest, changed).pop_first()?;
+
+        let shown = |fields: &Fields| match fields.get(&field) {
+            Some(items) if !items.is_empty() => quoted(items.join(&b',')),
+            _ => "missing".to_owned(),
+        };
+        Some(Change { name, expected: shown(closest), actual: shown(changed), field })
+    }
+
+    pub fn text(&self) -> String {
+        format!("{} is {}, and without faults {}", self.field, self.actual, self.expected)
+    }
 }
 
 /// Whether waiting could bring no further output.
 pub fn has_all_outputs(setup: &Setup, baseline: &Baseline, outputs: &[Output]) -> bool {
-    let found = differences(setup, baseline, outputs);
-    !found.contains_key(&Kind::Lost) && !found.contains_key(&Kind::WrongValue)
+    let letters = Letters::beyond(setup, baseline, outputs);
+    let found = differences(setup, baseline, outputs, &letters);
+
+    let is_missing = found.contains_key(&Kind::Lost) && !may_be_in_letters(&found, &letters);
+    !is_missing && !found.contains_key(&Kind::WrongValue)
 }
 
 /// Whatever is promised.
@@ -143,18 +226,17 @@ fn differences(
     setup: &Setup,
     baseline: &Baseline,
     outputs: &[Output],
+    letters: &Letters,
 ) -> BTreeMap<Kind, Vec<Name>> {
     let group = if setup.compare == Comparison::Counts { by_id } else { by_key };
     let expected = group(&baseline.outputs);
     let actual = group(outputs);
-    let letters = Letters::beyond(setup, &baseline.outputs, outputs);
-    let part = if setup.compare == Comparison::Counts {
-        &baseline.stable_part
-    } else {
-        &StablePart::Whole
+    let compared = |output: &&Output| match setup.compare {
+        Comparison::Counts => baseline.stable_part.of(output),
+        Comparison::LastValue => fields(output, &setup.ignored_fields),
     };
-    let of = |groups: &Groups<'_>, name: &Name| -> Vec<Option<Bytes>> {
-        groups.get(name).into_iter().flatten().map(|output| part.of(output)).collect()
+    let of = |groups: &Groups<'_>, name: &Name| -> Vec<Fields> {
+        groups.get(name).into_iter().flatten().map(compared).collect()
     };
 
     let mut found = BTreeMap::<Kind, Vec<Name>>::new();
@@ -172,12 +254,6 @@ fn differences(
         kinds.into_iter().for_each(|kind| found.entry(kind).or_default().push(name.clone()));
     }
 
-    let lost_ids: BTreeSet<&String> =
-        found.get(&Kind::Lost).into_iter().flatten().map(|name| &name.id).collect();
-    if lost_ids.len() <= letters.unknown {
-        found.remove(&Kind::Lost);
-    }
-
     let is_letter = |name: &Name| Some(&name.topic) == setup.dead_letters.as_ref();
     for name in actual.keys().filter(|name| !expected.contains_key(name) && !is_letter(name)) {
         found.entry(Kind::Unexpected).or_default().push(name.clone());
@@ -187,15 +263,15 @@ fn differences(
 
 /// The values of one name.
 struct Pair {
-    expected: Vec<Option<Bytes>>,
-    actual: Vec<Option<Bytes>>,
+    expected: Vec<Fields>,
+    actual: Vec<Fields>,
     /// The outputs for which there are dead letters.
     dead: usize,
 }
 
 impl Pair {
     fn by_counts(&self) -> Vec<Kind> {
-        let mut balance = BTreeMap::<&Option<Bytes>, isize>::new();
+        let mut balance = BTreeMap::<&Fields, isize>::new();
         self.expected.iter().for_each(|value| *balance.entry(value).or_default() += 1);
 
         // By their values, a doubled record of an id cannot hide a lost one. But a value may say which process wrote it.
@@ -269,7 +345,7 @@ pub fn has_order(baseline: &Baseline) -> bool {
 
 pub fn has_indistinct_outputs(baseline: &Baseline) -> bool {
     by_id(&baseline.outputs).values().any(|outputs| {
-        let values: BTreeSet<Option<Bytes>> =
+        let values: BTreeSet<Fields> =
             outputs.iter().map(|output| baseline.stable_part.of(output)).collect();
         values.len() < outputs.len()
     })

@@ -100,7 +100,8 @@ impl Armed {
                 self.passes_input(call) && self.is_sampled(first)
             }
             Call::EndTransaction { transaction, is_commit } => {
-                let mut named = [&self.transaction, &self.committing].into_iter().flatten();
+                let by_input = self.committing.iter().filter(|_| self.fault.when.topic.is_none());
+                let mut named = self.transaction.iter().chain(by_input);
                 *is_commit && named.any(|named| named == transaction)
             }
         };
@@ -123,25 +124,46 @@ impl Armed {
     }
 
     fn find_input(&self, delivery: &Delivery) -> Option<Position> {
-        let id = self.fault.when.input.as_ref()?;
+        let trigger = &self.fault.when;
+        let is_elsewhere = trigger.point == Point::Commit && !self.names_topic(&delivery.place);
+        if !self.awaits_input() || is_elsewhere {
+            return None;
+        }
+
+        let is_named = |id: &String| trigger.input.as_ref().is_none_or(|named| named == id);
         let old_end = self.old_ends.get(&delivery.place).copied().unwrap_or(0);
 
         let mut records = delivery.records.iter();
-        let record = records.find(|record| record.offset >= old_end && record.id == *id)?;
+        let record = records.find(|record| record.offset >= old_end && is_named(&record.id))?;
         Some(Position { place: delivery.place.clone(), offset: record.offset })
+    }
+
+    /// The commit of a topic counts only if it passes a record: without an id, the first one.
+    fn awaits_input(&self) -> bool {
+        let trigger = &self.fault.when;
+        trigger.input.is_some() || (trigger.point == Point::Commit && trigger.topic.is_some())
+    }
+
+    fn names_topic(&self, place: &Place) -> bool {
+        self.fault.when.topic.as_ref().is_none_or(|topic| *topic == place.topic)
     }
 
     fn names_output(&self, produce: &Produce) -> bool {
         let trigger = &self.fault.when;
         let has_input = trigger.input.is_none() || self.position.is_some();
         let has_output = trigger.output.as_ref().is_none_or(|id| produce.ids.contains(id));
-        has_input && has_output && self.is_sampled(produce.checksum.into())
+        has_input
+            && has_output
+            && self.names_topic(&produce.place)
+            && self.is_sampled(produce.checksum.into())
     }
 
     fn passes_input(&self, call: &Call) -> bool {
+        let group = self.fault.when.group.as_deref();
         match &self.position {
+            _ if group.is_some() && group != call.group() => false,
             Some(position) => call.passes(position),
-            None => self.fault.when.input.is_none(),
+            None => !self.awaits_input(),
         }
     }
 
@@ -184,7 +206,10 @@ impl Active {
         self.is_over |= match (self.fault().until, event) {
             (_, Event::Exited { .. }) => is_own,
             (Until::Committed, _) => self.armed.is_committed,
-            (Until::ClientGivesUp, Event::InitProducer { .. }) => is_own,
+            // After a denial a library takes a new id before the program has seen the failure.
+            (Until::ClientGivesUp, Event::InitProducer { .. }) => {
+                is_own && self.fault().action != Action::Deny
+            }
             (Until::ClientGivesUp, Event::Sent(call)) => {
                 is_own && matches!(**call, Call::EndTransaction { is_commit: false, .. })
             }
@@ -205,11 +230,13 @@ impl Active {
 
     /// Whether one of these calls gets the fault's error, as the first one did.
     pub fn fails(&self, moment: Moment, calls: &[Arc<Call>]) -> bool {
-        let gives_errors = matches!(self.fault().action, Action::Refuse | Action::TimeOut);
+        let action = self.fault().action;
         let Some(first) = &self.target.call else { return false };
 
-        let is_alike =
-            |call: &Arc<Call>| call.point() == first.point() && call.place() == first.place();
-        gives_errors && self.fault().when.moment == moment && calls.iter().any(is_alike)
+        let is_alike = |call: &Arc<Call>| match (action, &**call) {
+            (Action::Deny, Call::Produce(produce)) => self.armed.names_topic(&produce.place),
+            _ => call.point() == first.point() && call.place() == first.place(),
+        };
+        action.gives_errors() && self.fault().when.moment == moment && calls.iter().any(is_alike)
     }
 }

@@ -4,13 +4,14 @@ use super::*;
 use crate::fault::{Point, Trigger};
 use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
-use crate::protocol::frame::{decode_response, encode_request, encode_response};
+use crate::protocol::frame::{RequestFrame, decode_response, encode_request, encode_response};
 use crate::protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
 use crate::protocol::messages::produce_response::{
     PartitionProduceResponse, ProduceResponse, TopicProduceResponse,
 };
+use crate::protocol::messages::sasl_handshake_request::SaslHandshakeRequest;
 use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 use crate::protocol::wire::writer::Writer;
 
@@ -21,7 +22,7 @@ const SECOND: ConnectionId = ConnectionId(2);
 /// With a fault at the Produce request that has the key `b`.
 fn proxy(action: Action, moment: Moment, until: Until) -> Proxy {
     let output = Some("b".to_owned());
-    let when = Trigger { moment, point: Point::Produce, input: None, output, sample: None };
+    let when = Trigger { output, ..Trigger::any(moment, Point::Produce) };
 
     let mut proxy = Proxy::new(Ids::default());
     proxy.arm(0, Fault { action, when, until, limit_ms: 1000 });
@@ -169,4 +170,80 @@ fn what_cannot_be_read_passes() {
     let proxy = &mut proxy(Action::Refuse, Moment::Request, Until::Now);
     proxy.on_frame(FIRST, Side::Client, Bytes::from_static(&[0x7f, 0, 0, 0, 0, 0, 0, 5]));
     assert_eq!(sent(proxy), ["request 5"]);
+}
+
+/// The frames that have left the proxy, all for one side.
+fn frames(proxy: &mut Proxy, side: Side) -> Vec<Bytes> {
+    let frame = |effect| match effect {
+        Effect::Send { to, frame, .. } => {
+            assert_eq!(to, side);
+            Some(frame)
+        }
+        _ => None,
+    };
+    proxy.take_effects().into_iter().filter_map(frame).collect()
+}
+
+#[test]
+fn a_denial_has_an_error_that_no_client_retries() {
+    let proxy = &mut proxy(Action::Deny, Moment::Request, Until::ClientGivesUp);
+    produce(proxy, FIRST, 1, "b", -1);
+    produce(proxy, SECOND, 2, "c", 1);
+
+    assert_eq!(sent(proxy), ["TOPIC_AUTHORIZATION_FAILED 1", "TOPIC_AUTHORIZATION_FAILED 2"]);
+    assert!(!ErrorCode::TopicAuthorizationFailed.is_retriable());
+}
+
+#[test]
+fn the_denial_of_one_topic_lets_the_rest_of_the_request_pass() {
+    let proxy = &mut proxy(Action::Delay, Moment::Request, Until::Now);
+    let when =
+        Trigger { topic: Some("rare".to_owned()), ..Trigger::any(Moment::Request, Point::Produce) };
+    proxy.arm(1, Fault { action: Action::Deny, when, until: Until::Now, limit_ms: 0 });
+
+    let topic = |name: &'static str| TopicProduceData {
+        name: name.into(),
+        partition_data: vec![PartitionProduceData { index: 0, records: None }],
+        ..Default::default()
+    };
+    let request = ProduceRequest {
+        acks: -1,
+        topic_data: vec![topic("rare"), topic("t")],
+        ..Default::default()
+    };
+    let frame = encode_request(&mut Writer::new(), VERSION, 1, None, &request).unwrap();
+    proxy.on_frame(FIRST, Side::Client, frame.to_bytes().slice(4..));
+
+    let forwarded = RequestFrame::decode(frames(proxy, Side::Broker).remove(0)).unwrap();
+    assert_eq!(forwarded.body::<ProduceRequest>().unwrap().topic_data, [topic("t")]);
+
+    answer(proxy, FIRST, 1, ErrorCode::None);
+    let (_, response) =
+        decode_response::<ProduceRequest>(frames(proxy, Side::Client).remove(0), VERSION).unwrap();
+    let codes = response
+        .responses
+        .iter()
+        .map(|topic| (&*topic.name, topic.partition_responses[0].error_code));
+    assert_eq!(
+        Vec::from_iter(codes),
+        [("t", 0), ("rare", ErrorCode::TopicAuthorizationFailed.code())]
+    );
+}
+
+#[test]
+fn an_old_login_with_bare_frames_never_reaches_the_broker() {
+    let proxy = &mut proxy(Action::Delay, Moment::Request, Until::Now);
+    proxy.accept_logins(None);
+
+    let handshake = SaslHandshakeRequest { mechanism: "PLAIN".into() };
+    let frame = encode_request(&mut Writer::new(), 0, 1, None, &handshake).unwrap();
+    proxy.on_frame(FIRST, Side::Client, frame.to_bytes().slice(4..));
+    proxy.on_frame(FIRST, Side::Client, Bytes::from_static(b"\0user\0password"));
+
+    let [accepted, logged_in] = frames(proxy, Side::Client).try_into().unwrap();
+    assert_eq!(decode_response::<SaslHandshakeRequest>(accepted, 0).unwrap().1.error_code, 0);
+    assert!(logged_in.is_empty());
+
+    produce(proxy, FIRST, 2, "a", -1);
+    assert_eq!(sent(proxy), ["request 2"]);
 }

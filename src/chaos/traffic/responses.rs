@@ -202,7 +202,7 @@ impl Reading<'_> {
             for record in batch.records(DECOMPRESSED_BYTES_MAX).flatten() {
                 let offset = batch.offset_of(&record).0;
                 if is_wanted(offset) {
-                    let id = self.traffic.ids.of(&place.topic, &record);
+                    let id = self.traffic.id_of(&place.topic, &record);
                     records.push(DeliveredRecord { offset, id });
                 }
             }

@@ -116,6 +116,7 @@ async fn run_with_chaos(
         partitions: PARTITIONS,
         port,
         options: &arguments.define,
+        scram_password: None,
     };
     let testbed = Testbed::start(env, &shape, Ids::default(), Box::new(|_| None)).await?;
     let mut chaos = Chaos::default();

@@ -115,9 +115,8 @@ impl<'a> Story<'a> {
         self.run.inputs.iter().filter(|fed| self.ids.contains(&fed.id)).map(|fed| &fed.position)
     }
 
-    fn is_own(&self, produce: &Produce) -> bool {
-        self.plan.setup.output_topics().contains(produce.place.topic.as_str())
-            && produce.ids.iter().any(|id| self.ids.contains(id))
+    pub fn is_own(&self, produce: &Produce) -> bool {
+        produce.ids.iter().any(|id| self.ids.contains(id))
     }
 
     pub fn steps(&self) -> impl Iterator<Item = &'a Step> {

@@ -56,7 +56,7 @@ pub(super) fn junit(report: &Report) -> String {
         let content = match run.result {
             RunResult::Passed => String::new(),
             RunResult::Violated => format!("<failure message=\"{summary}\">{details}</failure>"),
-            RunResult::Stalled | RunResult::NoFaultFired => {
+            RunResult::Stalled | RunResult::NoFaultFired | RunResult::Undecided => {
                 format!("<skipped message=\"{}\"/>", run.result.name())
             }
         };
@@ -78,7 +78,7 @@ pub(super) fn junit(report: &Report) -> String {
          {}  <system-out>{details}</system-out>\n</testsuite>\n",
         cases.len(),
         count(RunResult::Violated),
-        count(RunResult::Stalled) + count(RunResult::NoFaultFired),
+        count(RunResult::Stalled) + count(RunResult::NoFaultFired) + count(RunResult::Undecided),
         cases.concat()
     )
 }

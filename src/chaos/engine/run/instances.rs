@@ -54,6 +54,8 @@ struct Exit {
     number: ProcessNumber,
     at: Instant,
     status: ExitStatus,
+    /// After SIGTERM, the exit code 0 does not say that the work is done.
+    was_terminated: bool,
     output: String,
 }
 
@@ -114,6 +116,7 @@ impl<'a> Instances<'a> {
                         number,
                         at: now,
                         status,
+                        was_terminated: instance.kill_at.is_some(),
                         output: instance.process.output(),
                     });
                     exited.push(number);
@@ -128,7 +131,8 @@ impl<'a> Instances<'a> {
         self.has_succeeded |= exit.status.success();
 
         if let Some(slot) = self.slots.iter_mut().find(|slot| **slot == Slot::Runs(exit.number)) {
-            let is_done = exit.status.success() && self.setup.waves.is_empty();
+            let is_done =
+                exit.status.success() && !exit.was_terminated && self.setup.waves.is_empty();
             *slot = if is_done {
                 Slot::Succeeded
             } else {

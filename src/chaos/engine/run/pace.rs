@@ -5,8 +5,9 @@ use std::time::Duration;
 use ottla_admin::words::{examples, plural};
 use ottla_tools::failure::Failure;
 
-use super::{Ending, Output, Run};
+use super::{Ending, Output, Run, Stall};
 use crate::engine::narration;
+use crate::engine::plan::Promise;
 use crate::engine::verdict::has_all_outputs;
 use crate::history::Event;
 
@@ -43,6 +44,10 @@ impl Run<'_> {
         self.inputs.iter().all(|fed| self.progress.is_committed(&fed.position))
     }
 
+    fn is_armed(&self) -> bool {
+        self.testbed.relay.with(|proxy| proxy.armed_count() > 0)
+    }
+
     pub(super) fn is_wave_due(&self) -> bool {
         let waves = self.setup.waves.len();
         if self.waves_fed == waves
@@ -57,8 +62,7 @@ impl Run<'_> {
 
         let is_idle = self.idle_time() >= self.idle_time_max();
         let has_paused = self.idle_time() >= WAVE_PAUSE;
-        let is_armed = self.testbed.relay.with(|proxy| proxy.armed_count() > 0);
-        match self.waves_fed + 1 == waves && is_armed {
+        match self.waves_fed + 1 == waves && self.is_armed() {
             true => {
                 is_idle || (self.is_all_committed() && self.idle_time() >= SETTLE_WITHOUT_FAULTS)
             }
@@ -89,7 +93,11 @@ impl Run<'_> {
         if self.steps.len() > STEPS_MAX
             || self.now().since(self.began) > self.setup.patience() * RUN_MULTIPLE
         {
-            return Ok(Some(Ending::Stalled("the program writes without end".to_owned())));
+            let why = "the program writes without end".to_owned();
+            return Ok(Some(Ending::Stalled(why, Stall::Unproven)));
+        }
+        if let Some(why) = self.progress.login_refusal {
+            return Ok(Some(Ending::Stalled(why.to_owned(), Stall::Unproven)));
         }
         if self.has_active_fault() || self.instances.has_zombie(self.now()) {
             return Ok(None);
@@ -99,8 +107,11 @@ impl Run<'_> {
             if self.instances.have_all_succeeded() {
                 return Ok(Some(match self.progress.connected_at {
                     Some(_) => Ending::Finished,
-                    None => Ending::Stalled(self.why_stalled()),
+                    None => Ending::Stalled(self.why_stalled(), Stall::Unproven),
                 }));
+            }
+            if self.is_service_done().await? {
+                return Ok(Some(Ending::Idle));
             }
         } else if self.waves_fed == self.setup.waves.len()
             && let Some(ending) = self.look_at_cluster().await?
@@ -111,7 +122,52 @@ impl Run<'_> {
         let has_failed = self.baseline.is_none()
             && self.instances.exits_since(self.progress.advanced_at) >= EXITS_MAX;
         let has_stalled = self.now().since(self.progress.advanced_at) >= self.setup.patience();
-        Ok((has_failed || has_stalled).then(|| Ending::Stalled(self.why_stalled())))
+        let stall = match has_stalled {
+            true if self.idle_time() >= self.idle_time_max() => Stall::Silent,
+            true => Stall::Busy,
+            false if has_failed => Stall::Unproven,
+            false => return Ok(None),
+        };
+        Ok(Some(Ending::Stalled(self.why_stalled(), stall)))
+    }
+
+    /// Whether a program that has no input and never exits has done its work. While an output is
+    /// missing it gets all of `--patience`, because nothing shows that it has given the record up.
+    async fn is_service_done(&mut self) -> Result<bool, Failure> {
+        let is_silent = self.idle_time() >= self.idle_time_max();
+        let Some(baseline) = self.baseline else {
+            return Ok(is_silent && self.progress.has_written());
+        };
+        if baseline.commits_all || !self.progress.has_written() || self.now() < self.next_look {
+            return Ok(false);
+        }
+
+        let silence = self.silence_after_outputs();
+        if self.idle_time() < silence {
+            return Ok(false);
+        }
+
+        let outputs = self.read_outputs().await?;
+        let may_lose = is_silent && self.setup.expect == Promise::AtMostOnce;
+        let is_complete = may_lose || has_all_outputs(self.setup, baseline, &outputs);
+        self.next_look = self.now().after(SETTLE_WITHOUT_FAULTS);
+
+        // What has happened during the look counts.
+        self.take_news().await?;
+        Ok(is_complete && self.idle_time() >= silence && !self.has_active_fault())
+    }
+
+    /// How long a service is watched after its last output, for a duplicate or for its database.
+    fn silence_after_outputs(&self) -> Duration {
+        let has_returned =
+            self.instances.numbers().all(|number| self.progress.connected.contains(&number));
+
+        match self.setup.expect {
+            _ if self.setup.check.is_some() || self.is_armed() => self.idle_time_max(),
+            Promise::AtLeastOnce => WAVE_PAUSE,
+            _ if has_returned => SETTLE.min(self.idle_time_max()),
+            _ => self.idle_time_max(),
+        }
     }
 
     async fn look_at_cluster(&mut self) -> Result<Option<Ending>, Failure> {
@@ -142,8 +198,16 @@ impl Run<'_> {
             return Ok(None);
         }
         if is_drained {
-            let settle = if self.baseline.is_some() { SETTLE } else { SETTLE_WITHOUT_FAULTS };
-            return Ok((is_complete || idle_time >= settle).then_some(Ending::Finished));
+            let settle = match self.baseline {
+                None => SETTLE_WITHOUT_FAULTS,
+                Some(_) if is_complete && !self.is_armed() => Duration::ZERO,
+                // A program with a database may keep an output there, and send it later.
+                Some(_) if !is_complete && self.setup.reset.is_some() => {
+                    SETTLE.max(self.idle_time_max())
+                }
+                Some(_) => SETTLE,
+            };
+            return Ok((idle_time >= settle).then_some(Ending::Finished));
         }
 
         let has_returned =
@@ -169,7 +233,8 @@ impl Run<'_> {
         } else if has_all_outputs(self.setup, baseline, outputs) {
             Ending::Idle
         } else {
-            Ending::Stalled("outputs are missing, but their input is not committed".to_owned())
+            let why = "outputs are missing, but their input is not committed".to_owned();
+            Ending::Stalled(why, Stall::Unproven)
         }
     }
 
@@ -184,12 +249,15 @@ impl Run<'_> {
 
         let what = match (self.progress.connected_at, unread) {
             (None, _) => {
-                "no client came; the program must connect to $BOOTSTRAP_SERVERS, in plaintext"
+                "no client came; the program must connect to $BOOTSTRAP_SERVERS, without TLS"
                     .to_owned()
             }
             (_, Some(topic)) => format!("no client has read the topic {topic}"),
+            _ if self.setup.waves.is_empty() && !self.progress.has_written() => {
+                "the program writes nothing; if it waits for records, add --input".to_owned()
+            }
             _ if self.setup.waves.is_empty() => {
-                "without --input the program must exit with 0 when it is done".to_owned()
+                format!("no progress; {}", self.last_exchange())
             }
             _ => {
                 let count = plural(uncommitted.clone().count(), "record");

@@ -289,7 +289,7 @@ fn batches(wave: &[Input]) -> Vec<InputBatch> {
     let mut batches = Vec::<InputBatch>::new();
     for (index, input) in wave.iter().enumerate() {
         let place = Place { topic: input.topic.clone(), partition: input.partition as i32 };
-        let record = input.record();
+        let record = input.raw_record();
         let bytes = record.size_bytes();
 
         let last = batches.iter().rposition(|batch| batch.place == place);

@@ -1,0 +1,37 @@
+//! Asks the registry of the cluster for the schemas that records name.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use ottla_schema::schema::content::SchemaKey;
+use ottla_schema::schema::decoder::Source;
+use ottla_schema::schema::rest::Error;
+
+use crate::admin::Admin;
+use crate::admin::schemas::resolve_with_subjects;
+
+/// The registry is away for a moment when a fault restarts its broker.
+const ATTEMPTS_MAX: usize = 50;
+const PAUSE: Duration = Duration::from_millis(100);
+
+pub struct Found {
+    pub key: SchemaKey,
+    pub source: Source,
+}
+
+pub async fn look_up(admin: &Admin, keys: BTreeSet<SchemaKey>) -> Result<Vec<Found>, Error> {
+    let mut found = Vec::new();
+    let mut attempts = 1;
+
+    for key in keys {
+        let resolved = loop {
+            match resolve_with_subjects(admin, key).await {
+                Err(error) if error.is_transient() && attempts < ATTEMPTS_MAX => attempts += 1,
+                resolved => break resolved?,
+            }
+            admin.sleep(PAUSE).await;
+        };
+        found.push(Found { key, source: resolved.map(Into::into) });
+    }
+    Ok(found)
+}
