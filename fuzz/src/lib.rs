@@ -5,6 +5,7 @@
 
 pub mod codec;
 pub mod config;
+pub mod proxy;
 pub mod records;
 pub mod recovery;
 pub mod schemas;
@@ -27,4 +28,5 @@ pub const TARGETS: &[Target] = &[
     ("protobuf", schemas::protobuf),
     ("json_schema", schemas::json_schema),
     ("registry", schemas::registry),
+    ("proxy", proxy::proxy),
 ];
