@@ -37,14 +37,12 @@ async fn print_brokers(admin: &Admin, connection: &Connection) -> Result<(), Err
     let requests = cluster::active(&brokers).map(|node| (node, request.clone())).collect();
     let mut responses = admin.call_each::<ApiVersionsRequest>(requests).await;
 
-    let mut has_answer = false;
     let mut failed = Vec::new();
     for broker in &brokers {
         let Some(response) = responses.remove(&broker.id) else { continue };
         let served = response
             .map_err(Error::from)
             .and_then(|response| check(response.error_code, None).map(|()| response.api_keys));
-        has_answer |= served.is_ok();
         let versions = match served {
             Ok(served) => format!("(\n\t{}\n)", lines(&served).join(",\n\t")),
             Err(error) => {
@@ -59,15 +57,13 @@ async fn print_brokers(admin: &Admin, connection: &Connection) -> Result<(), Err
         print_line(&format!("{node} -> {versions}"))?;
     }
 
-    if !has_answer {
-        return fail("no broker answers at its advertised address");
-    }
     for broker in failed {
         let problem = format!("the versions of broker {} are unknown", broker.id);
         if connection.names(&broker.address) {
             return fail(problem);
         }
         // One dead broker must not fail the health checks of the others, and have them restarted.
+        // Nor must a container fail whose advertised address is only reachable from outside.
         output::warn(&problem);
     }
     Ok(())
