@@ -79,4 +79,4 @@ def test_the_guide_leads_through_a_failover_and_a_restore(enter, tmp_path):
             assert sorted(re.findall(r"order-\d", found)) == ["order-1", "order-4"]
 
     assert enter("jobs -pr").strip() == PROMPT
-    assert not (tmp_path / "ottla-tour").exists()
+    assert not list(tmp_path.glob("ottla-tour*"))
