@@ -78,8 +78,8 @@ pub enum Action {
     Late,
     /// Answers each such request with an error that says that nothing was done.
     Refuse,
-    /// Answers each write to the trigger's topic, or without one each write, as Kafka does after
-    /// the removal of an ACL. No client retries that, whatever its timeouts are.
+    /// Answers each write to the trigger's topic, or without one each write, as Kafka does while
+    /// its clock is far from the producer's. No client retries that, whatever its timeouts are.
     Deny,
     /// Answers each such request with an error that leaves the outcome open.
     TimeOut,

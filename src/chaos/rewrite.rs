@@ -25,8 +25,10 @@ use crate::protocol::wire::writer::{Encoded, Writer};
 
 const LENGTH_BYTES: usize = 4;
 const ACKS_ALL: i16 = -1;
-/// Java's producer would split a batch that gets MESSAGE_TOO_LARGE, and send it again.
-const DENIED: ErrorCode = ErrorCode::TopicAuthorizationFailed;
+/// Libraries treat the better known errors specially. Java's producer splits and retries a batch
+/// that is too large. After an error of authorization librdkafka fails the next call to `produce`,
+/// which ends a program that would have ignored the failed delivery.
+const DENIED: ErrorCode = ErrorCode::InvalidTimestamp;
 
 pub(super) struct ErrorResponse {
     pub code: ErrorCode,

@@ -190,8 +190,8 @@ fn a_denial_has_an_error_that_no_client_retries() {
     produce(proxy, FIRST, 1, "b", -1);
     produce(proxy, SECOND, 2, "c", 1);
 
-    assert_eq!(sent(proxy), ["TOPIC_AUTHORIZATION_FAILED 1", "TOPIC_AUTHORIZATION_FAILED 2"]);
-    assert!(!ErrorCode::TopicAuthorizationFailed.is_retriable());
+    assert_eq!(sent(proxy), ["INVALID_TIMESTAMP 1", "INVALID_TIMESTAMP 2"]);
+    assert!(!ErrorCode::InvalidTimestamp.is_retriable());
 }
 
 #[test]
@@ -224,10 +224,7 @@ fn the_denial_of_one_topic_lets_the_rest_of_the_request_pass() {
         .responses
         .iter()
         .map(|topic| (&*topic.name, topic.partition_responses[0].error_code));
-    assert_eq!(
-        Vec::from_iter(codes),
-        [("t", 0), ("rare", ErrorCode::TopicAuthorizationFailed.code())]
-    );
+    assert_eq!(Vec::from_iter(codes), [("t", 0), ("rare", ErrorCode::InvalidTimestamp.code())]);
 }
 
 #[test]
