@@ -39,7 +39,7 @@ impl Ids {
     }
 }
 
-pub fn default_id(record: &Record) -> String {
+fn default_id(record: &Record) -> String {
     match record.key.as_ref().filter(|key| !key.is_empty()).or(record.value.as_ref()) {
         Some(bytes) => short_text(bytes),
         None => "null".to_owned(),

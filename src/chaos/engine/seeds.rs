@@ -20,7 +20,6 @@ use crate::fault::Action::{
 use crate::fault::Moment::{Request, Response};
 use crate::fault::Point::{Assignment, Commit, EndTransaction, Fetch, Produce};
 use crate::fault::{Action, Fault, Moment, Point, Trigger, Until};
-use crate::ids::default_id;
 
 const SHORT_MS: u64 = 700;
 /// A denial outlasts the few quick retries after which a program may drop a record.
@@ -274,10 +273,8 @@ impl Seeds<'_> {
 
     fn aims_of_writes(&self, topic: &String) -> Vec<Aim> {
         let written = &self.baseline.calls.writes[topic].ids;
-        let aims = self.best_aims(&|input, aim| {
-            // In a topic that no flag names, the id of a record is its key.
-            let mut ids = aim.input.clone().into_iter().chain([default_id(&input.record())]);
-            let output = ids.find(|id| written.contains(id))?;
+        let aims = self.best_aims(&|_, aim| {
+            let output = aim.input.clone().filter(|id| written.contains(id))?;
             Some(Aim { output: Some(output), ..aim })
         });
 
