@@ -57,6 +57,9 @@ pub struct Report {
     pub runs: Vec<RunReport>,
     /// Empty for a replay, which only speaks for its plan.
     pub coverage: Coverage,
+    /// The doubt of the first undecided run.
+    #[serde(skip)]
+    pub doubt: Option<String>,
     /// The run that the page shows.
     #[serde(skip)]
     pub timeline: Option<Outcome>,
@@ -97,7 +100,7 @@ pub enum RunResult {
     Violated,
     Stalled,
     NoFaultFired,
-    /// Outputs are missing, and dead letters that name no record may be theirs.
+    /// The run has a doubt.
     Undecided,
 }
 
@@ -198,6 +201,7 @@ impl Report {
             notes: Vec::new(),
             runs: Vec::new(),
             coverage: Coverage::default(),
+            doubt: None,
             timeline: None,
         }
     }
@@ -234,7 +238,6 @@ impl Report {
         let stalled = self.runs.iter().filter(|run| run.result == RunResult::Stalled).count();
         let fired =
             self.runs.iter().flat_map(|run| &run.faults).filter(|fault| fault.fired).count();
-        let undecided = self.runs.iter().find(|run| run.result == RunResult::Undecided);
         let gaps = self.coverage.gaps().map(|gap| gap.path.to_string());
         let gaps = BTreeSet::from_iter(gaps);
 
@@ -242,12 +245,8 @@ impl Report {
             self.conclude(Verdict::Inconclusive, format!("{stalled} of {runs} have stalled"));
         } else if fired == 0 {
             self.conclude(Verdict::Inconclusive, format!("no fault has fired in {runs}"));
-        } else if let Some(run) = undecided {
-            let summary = format!(
-                "in {} outputs are missing, and the dead letters do not show whether they are theirs. Put the id of the record or the whole input into each dead letter",
-                run.name
-            );
-            self.conclude(Verdict::Inconclusive, summary);
+        } else if let Some(doubt) = self.doubt.take() {
+            self.conclude(Verdict::Inconclusive, doubt);
         } else if !gaps.is_empty() {
             let summary = format!(
                 "not each fault was tried where the program {}. It must do that in each run, before it is stopped",

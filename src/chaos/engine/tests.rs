@@ -15,7 +15,7 @@ use super::plan::{Comparison, Data, Disturbance, Input, Plan, Promise, Setup};
 use super::run::{Ending, Fed, Outcome, Output, Stall};
 use super::seeds::{Choices, Seeds};
 use super::shrink::{Part, candidates};
-use super::verdict::{self, Kind};
+use super::verdict::{self, Doubt, Kind};
 use crate::fault::{Action, Point};
 use crate::history::{
     Call, Commit, DeliveredRecord, Delivery, Event, Place, Position, ProcessNumber, Produce, Reply,
@@ -150,15 +150,19 @@ fn a_dead_letter_excuses_only_its_own_record() {
     ] {
         let usual = "!k1=bad k2=b k3=c";
         assert_eq!(kind(&setup, usual, &outcome(actual)), expected, "{actual}");
-        assert!(!verdict::is_undecided(&setup, &baseline(&setup, usual), &outcome(actual).outputs));
+        assert!(
+            verdict::doubt(&setup, &baseline(&setup, usual), &outcome(actual).outputs).is_none()
+        );
     }
 }
 
 #[test]
 fn a_dead_letter_that_names_no_record_leaves_a_loss_undecided() {
     let setup = setup(Promise::AtLeastOnce);
-    let is_undecided =
-        |words| verdict::is_undecided(&setup, &baseline(&setup, "k1=a"), &outcome(words).outputs);
+    let is_undecided = |words| {
+        verdict::doubt(&setup, &baseline(&setup, "k1=a"), &outcome(words).outputs)
+            == Some(Doubt::UnknownLetters)
+    };
 
     assert!(is_undecided("!other=a") && !is_undecided("!other=a k1=a"));
     assert_eq!(kind(&setup, "k1=a", &outcome("!other=a")), None);
@@ -379,4 +383,14 @@ fn the_first_seeds_strike_each_topic_at_a_record_that_goes_there() {
         (fault.when.topic.unwrap(), fault.when.output.unwrap()),
         ("unnamed".into(), "k4".into())
     );
+}
+
+#[test]
+fn a_service_is_not_accused_of_a_batch_that_the_runs_without_faults_did_not_wait_for() {
+    let setup = Setup { waves: vec![], ..setup(Promise::AtLeastOnce) };
+    let baseline = Baseline { commits_all: false, ..baseline(&setup, "e1=a") };
+    let run = outcome("e1=a e2=b");
+
+    assert_eq!(verdict::find(&setup, &baseline, &run), None);
+    assert_eq!(verdict::doubt(&setup, &baseline, &run.outputs), Some(Doubt::ShortBaseline));
 }

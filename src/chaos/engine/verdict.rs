@@ -12,7 +12,7 @@ use super::baseline::{Baseline, Mark};
 use super::letters::Letters;
 use super::plan::{Comparison, Promise, Setup};
 use super::run::{Ending, Outcome, Output, Stall};
-use super::values::{Fields, differing_names, fields};
+use super::values::{Fields, StablePart, differing_names, fields};
 use crate::history::{Call, Event, ProcessNumber};
 use crate::ids::short_text;
 
@@ -44,6 +44,15 @@ pub struct Violation {
     pub kind: Kind,
     /// Empty for a failed check and for a stall.
     pub names: Vec<Name>,
+}
+
+/// Why a run has neither passed nor failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Doubt {
+    /// Outputs are missing, and dead letters that name no record may or may not be theirs.
+    UnknownLetters,
+    /// A service has further outputs, so the runs without faults may have ended in a pause.
+    ShortBaseline,
 }
 
 /// An output with a field that differs from the runs without faults.
@@ -115,6 +124,9 @@ pub fn find(setup: &Setup, baseline: &Baseline, run: &Outcome) -> Option<Violati
         let changed = changes(setup, baseline, &run.outputs).into_iter();
         found.insert(Kind::WrongValue, changed.map(|change| change.name).collect());
     }
+    if goes_beyond_baseline(setup, baseline, &run.outputs) {
+        found.clear();
+    }
     if setup.ordered {
         let keys = swaps(baseline, &run.outputs).into_iter().map(|swap| swap.key);
         found.insert(Kind::Reordered, keys.collect());
@@ -159,11 +171,49 @@ pub fn of_stall(setup: &Setup, baseline: &Baseline, run: &Outcome) -> Option<Vio
     })
 }
 
-/// Whether outputs are missing, and dead letters that name no record may or may not be theirs.
-pub fn is_undecided(setup: &Setup, baseline: &Baseline, outputs: &[Output]) -> bool {
+pub fn doubt(setup: &Setup, baseline: &Baseline, outputs: &[Output]) -> Option<Doubt> {
+    if goes_beyond_baseline(setup, baseline, outputs) {
+        return Some(Doubt::ShortBaseline);
+    }
+
     let letters = Letters::beyond(setup, baseline, outputs);
-    setup.expect != Promise::AtMostOnce
-        && may_be_in_letters(&differences(setup, baseline, outputs, &letters), &letters)
+    let found = differences(setup, baseline, outputs, &letters);
+    let may_have_lost = setup.expect != Promise::AtMostOnce && may_be_in_letters(&found, &letters);
+    may_have_lost.then_some(Doubt::UnknownLetters)
+}
+
+/// Whether a service without input has written what it owes, and new outputs, too.
+fn goes_beyond_baseline(setup: &Setup, baseline: &Baseline, outputs: &[Output]) -> bool {
+    if !setup.waves.is_empty() || baseline.commits_all {
+        return false;
+    }
+
+    // Under at-least-once a copy with another value is allowed, and so is no new output.
+    let only_ids = StablePart::default();
+    let allows_copies = setup.expect == Promise::AtLeastOnce && setup.compare == Comparison::Counts;
+    let part = if allows_copies { &only_ids } else { &baseline.stable_part };
+    let marks = |outputs: &[Output]| {
+        let results = outputs.iter().filter(|output| setup.outputs.contains(&output.topic));
+        BTreeSet::from_iter(results.map(|output| Mark::of(output, part)))
+    };
+
+    let expected = marks(&baseline.outputs);
+    let actual = marks(outputs);
+    !actual.is_subset(&expected)
+        && (setup.expect == Promise::AtMostOnce || expected.is_subset(&actual))
+}
+
+impl Doubt {
+    pub fn text(self) -> &'static str {
+        match self {
+            Doubt::UnknownLetters => {
+                "outputs are missing, and the dead letters do not show whether they are theirs. Put the id of the record or the whole input into each dead letter"
+            }
+            Doubt::ShortBaseline => {
+                "the program writes more than without faults, where it was stopped after a silence. Raise --patience to more than four times its longest pause"
+            }
+        }
+    }
 }
 
 fn may_be_in_letters(found: &BTreeMap<Kind, Vec<Name>>, letters: &Letters) -> bool {

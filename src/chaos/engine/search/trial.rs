@@ -80,7 +80,7 @@ impl Trials<'_> {
         match outcome.ending {
             _ if trial.violation.is_some() => RunResult::Violated,
             Ending::Stalled(..) => RunResult::Stalled,
-            _ if verdict::is_undecided(&plan.setup, &self.baseline, &outcome.outputs) => {
+            _ if verdict::doubt(&plan.setup, &self.baseline, &outcome.outputs).is_some() => {
                 RunResult::Undecided
             }
             _ if outcome.fired.is_empty() => RunResult::NoFaultFired,
@@ -99,6 +99,9 @@ impl Trials<'_> {
         report.runs.push(reported);
         if result != RunResult::Stalled && !outcome.fired.is_empty() {
             report.coverage.on_fired(plan.seed);
+        }
+        if let Some(doubt) = verdict::doubt(&plan.setup, &self.baseline, &outcome.outputs) {
+            report.doubt.get_or_insert_with(|| format!("in {name} {}", doubt.text()));
         }
 
         add_hazards(&plan.setup, outcome, report);
