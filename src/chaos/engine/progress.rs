@@ -9,7 +9,8 @@ use crate::history::{Call, Event, Place, Position, ProcessNumber, Step};
 
 pub struct Progress {
     pub connected_at: Option<Instant>,
-    pub connected: BTreeSet<ProcessNumber>,
+    /// The time that a process needs to start does not count as a silence once it has connected.
+    connected: BTreeSet<ProcessNumber>,
     /// Why the latest login was refused.
     pub login_refusal: Option<&'static str>,
     /// When it has first asked for a partition.

@@ -57,6 +57,8 @@ pub struct Report {
     pub runs: Vec<RunReport>,
     /// Empty for a replay, which only speaks for its plan.
     pub coverage: Coverage,
+    #[serde(skip)]
+    excuses_restarts: bool,
     /// The doubt of the first undecided run.
     #[serde(skip)]
     pub doubt: Option<String>,
@@ -201,6 +203,7 @@ impl Report {
             notes: Vec::new(),
             runs: Vec::new(),
             coverage: Coverage::default(),
+            excuses_restarts: setup.excuses_restarts(),
             doubt: None,
             timeline: None,
         }
@@ -255,9 +258,11 @@ impl Report {
             self.conclude(Verdict::Inconclusive, summary);
         } else {
             let faults = plural(fired, "fault");
+            let limit =
+                if self.excuses_restarts { ", apart from the duplicates of restarts" } else { "" };
             self.conclude(
                 Verdict::Passed,
-                format!("no violation of {} in {runs}, with {faults}", self.expect.name()),
+                format!("no violation of {} in {runs}, with {faults}{limit}", self.expect.name()),
             );
         }
     }

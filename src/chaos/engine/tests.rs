@@ -150,9 +150,7 @@ fn a_dead_letter_excuses_only_its_own_record() {
     ] {
         let usual = "!k1=bad k2=b k3=c";
         assert_eq!(kind(&setup, usual, &outcome(actual)), expected, "{actual}");
-        assert!(
-            verdict::doubt(&setup, &baseline(&setup, usual), &outcome(actual).outputs).is_none()
-        );
+        assert!(verdict::doubt(&setup, &baseline(&setup, usual), &outcome(actual)).is_none());
     }
 }
 
@@ -160,7 +158,7 @@ fn a_dead_letter_excuses_only_its_own_record() {
 fn a_dead_letter_that_names_no_record_leaves_a_loss_undecided() {
     let setup = setup(Promise::AtLeastOnce);
     let is_undecided = |words| {
-        verdict::doubt(&setup, &baseline(&setup, "k1=a"), &outcome(words).outputs)
+        verdict::doubt(&setup, &baseline(&setup, "k1=a"), &outcome(words))
             == Some(Doubt::UnknownLetters)
     };
 
@@ -392,5 +390,5 @@ fn a_service_is_not_accused_of_a_batch_that_the_runs_without_faults_did_not_wait
     let run = outcome("e1=a e2=b");
 
     assert_eq!(verdict::find(&setup, &baseline, &run), None);
-    assert_eq!(verdict::doubt(&setup, &baseline, &run.outputs), Some(Doubt::ShortBaseline));
+    assert_eq!(verdict::doubt(&setup, &baseline, &run), Some(Doubt::ShortBaseline));
 }

@@ -13,7 +13,8 @@ use super::letters::Letters;
 use super::plan::{Comparison, Promise, Setup};
 use super::run::{Ending, Outcome, Output, Stall};
 use super::values::{Fields, StablePart, differing_names, fields};
-use crate::history::{Call, Event, ProcessNumber};
+use crate::fault::Action;
+use crate::history::{Call, Event, Step};
 use crate::ids::short_text;
 
 /// In the order in which they are reported.
@@ -53,6 +54,8 @@ pub enum Doubt {
     UnknownLetters,
     /// A service has further outputs, so the runs without faults may have ended in a pause.
     ShortBaseline,
+    /// The check has failed, perhaps only for the duplicates of a producer without state.
+    CheckAfterRestart,
 }
 
 /// An output with a field that differs from the runs without faults.
@@ -91,9 +94,7 @@ fn group<'a>(outputs: &'a [Output], id_of: &dyn Fn(&Output) -> String) -> Groups
 /// The first kind that the run has.
 pub fn find(setup: &Setup, baseline: &Baseline, run: &Outcome) -> Option<Violation> {
     let letters = Letters::beyond(setup, baseline, &run.outputs);
-    let last_of_start = Some(ProcessNumber(setup.instances));
-    let has_begun_again =
-        setup.excuses_restarts() && run.steps.iter().any(|step| step.process > last_of_start);
+    let has_begun_again = has_begun_again(setup, run);
 
     let mut found = differences(setup, baseline, &run.outputs, &letters);
     if may_be_in_letters(&found, &letters) {
@@ -142,6 +143,19 @@ pub fn find(setup: &Setup, baseline: &Baseline, run: &Outcome) -> Option<Violati
         .map(|_| Violation { kind: Kind::CheckFailed, names: Vec::new() }))
 }
 
+/// Whether a producer without state was restarted after a fault that no library could hide from it.
+fn has_begun_again(setup: &Setup, run: &Outcome) -> bool {
+    let is_fatal = |step: &Step| match &step.event {
+        Event::Fired { fault, .. } => {
+            fault.action.signals_process() || fault.action == Action::Deny
+        }
+        _ => false,
+    };
+    let mut later = run.steps.iter().skip_while(|step| !is_fatal(step));
+
+    setup.excuses_restarts() && later.any(|step| matches!(step.event, Event::Started { .. }))
+}
+
 /// What a stall shows if it repeats. A program that only owes a commit has kept its promise.
 pub fn of_stall(setup: &Setup, baseline: &Baseline, run: &Outcome) -> Option<Violation> {
     let Ending::Stalled(_, stall) = run.ending else { return None };
@@ -171,7 +185,11 @@ pub fn of_stall(setup: &Setup, baseline: &Baseline, run: &Outcome) -> Option<Vio
     })
 }
 
-pub fn doubt(setup: &Setup, baseline: &Baseline, outputs: &[Output]) -> Option<Doubt> {
+pub fn doubt(setup: &Setup, baseline: &Baseline, run: &Outcome) -> Option<Doubt> {
+    let outputs = &run.outputs;
+    if run.check_failure.is_some() && has_begun_again(setup, run) {
+        return Some(Doubt::CheckAfterRestart);
+    }
     if goes_beyond_baseline(setup, baseline, outputs) {
         return Some(Doubt::ShortBaseline);
     }
@@ -208,6 +226,9 @@ impl Doubt {
         match self {
             Doubt::UnknownLetters => {
                 "outputs are missing, and the dead letters do not show whether they are theirs. Put the id of the record or the whole input into each dead letter"
+            }
+            Doubt::CheckAfterRestart => {
+                "the check fails after a restart, which a producer without state may not be able to avoid. Add --reset to let that count"
             }
             Doubt::ShortBaseline => {
                 "the program writes more than without faults, where it was stopped after a silence. Raise --patience to more than four times its longest pause"

@@ -7,7 +7,7 @@ use ottla_tools::failure::Failure;
 
 use super::{Ending, Output, Run, Stall};
 use crate::engine::narration;
-use crate::engine::plan::Promise;
+use crate::engine::plan::{Comparison, Promise};
 use crate::engine::verdict::has_all_outputs;
 use crate::history::Event;
 
@@ -157,17 +157,14 @@ impl Run<'_> {
         Ok(is_complete && self.idle_time() >= silence && !self.has_active_fault())
     }
 
-    /// How long a service is watched after its last output, for a duplicate or for its database.
+    /// How long a service is watched after its last output. Its next poll may still send a
+    /// duplicate or change its database, which matters unless only losses count.
     fn silence_after_outputs(&self) -> Duration {
-        let has_returned =
-            self.instances.numbers().all(|number| self.progress.connected.contains(&number));
+        let counts_only_losses = self.setup.expect == Promise::AtLeastOnce
+            && self.setup.compare == Comparison::Counts
+            && self.setup.check.is_none();
 
-        match self.setup.expect {
-            _ if self.setup.check.is_some() || self.is_armed() => self.idle_time_max(),
-            Promise::AtLeastOnce => WAVE_PAUSE,
-            _ if has_returned => SETTLE.min(self.idle_time_max()),
-            _ => self.idle_time_max(),
-        }
+        if counts_only_losses && !self.is_armed() { WAVE_PAUSE } else { self.idle_time_max() }
     }
 
     async fn look_at_cluster(&mut self) -> Result<Option<Ending>, Failure> {

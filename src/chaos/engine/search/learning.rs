@@ -69,7 +69,7 @@ pub(super) async fn begin(
 fn note_limits(setup: &Setup, baseline: &Baseline, report: &mut Report) {
     if setup.excuses_restarts() {
         report.add_note(
-            "without --input and --reset the program is taken to have no state, so after a restart duplicates and --check do not count",
+            "without --input and --reset the program is taken to have no state, so the duplicates of a restart do not count",
         );
     }
     if !baseline.commits_all && setup.waves.is_empty() {

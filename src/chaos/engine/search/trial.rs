@@ -80,7 +80,7 @@ impl Trials<'_> {
         match outcome.ending {
             _ if trial.violation.is_some() => RunResult::Violated,
             Ending::Stalled(..) => RunResult::Stalled,
-            _ if verdict::doubt(&plan.setup, &self.baseline, &outcome.outputs).is_some() => {
+            _ if verdict::doubt(&plan.setup, &self.baseline, outcome).is_some() => {
                 RunResult::Undecided
             }
             _ if outcome.fired.is_empty() => RunResult::NoFaultFired,
@@ -100,7 +100,7 @@ impl Trials<'_> {
         if result != RunResult::Stalled && !outcome.fired.is_empty() {
             report.coverage.on_fired(plan.seed);
         }
-        if let Some(doubt) = verdict::doubt(&plan.setup, &self.baseline, &outcome.outputs) {
+        if let Some(doubt) = verdict::doubt(&plan.setup, &self.baseline, outcome) {
             report.doubt.get_or_insert_with(|| format!("in {name} {}", doubt.text()));
         }
 
