@@ -14,7 +14,9 @@ use crate::ids::Ids;
 pub struct Letters {
     counts: BTreeMap<String, usize>,
     /// The number of letters that do not show which outputs they stand for.
-    pub unknown: usize,
+    unknown: usize,
+    /// Whether outputs have the id of their input, so that a letter stands for one id at most.
+    has_matched_ids: bool,
 }
 
 /// The records that a letter may stand for.
@@ -34,7 +36,8 @@ struct Original {
 impl Letters {
     /// The letters among `actual` that the run without faults lacks.
     pub fn beyond(setup: &Setup, baseline: &Baseline, actual: &[Output]) -> Letters {
-        let mut letters = Letters::default();
+        let has_matched_ids = !baseline.matched_ids.is_empty();
+        let mut letters = Letters { has_matched_ids, ..Letters::default() };
         let Some(topic) = &setup.dead_letters else { return letters };
         let is_letter = |output: &&Output| output.topic == *topic;
         let mark = |letter: &Output| Mark::of(letter, &baseline.stable_part);
@@ -59,7 +62,7 @@ impl Letters {
                     *letters.counts.entry(id).or_default() += 1;
                 }
                 // This input has no output that could be missing.
-                Some(id) if usual_owners.contains(&id) || !baseline.matched_ids.is_empty() => {}
+                Some(id) if usual_owners.contains(&id) || has_matched_ids => {}
                 _ => letters.unknown += 1,
             }
         }
@@ -68,6 +71,11 @@ impl Letters {
 
     pub fn of(&self, id: &str) -> usize {
         self.counts.get(id).copied().unwrap_or(0)
+    }
+
+    /// Whether the unknown letters could stand for the outputs of so many ids.
+    pub fn may_stand_for(&self, ids: usize) -> bool {
+        ids > 0 && self.unknown > 0 && (ids <= self.unknown || !self.has_matched_ids)
     }
 
     pub fn is_empty(&self) -> bool {

@@ -164,6 +164,7 @@ fn a_dead_letter_that_names_no_record_leaves_a_loss_undecided() {
 
     assert!(is_undecided("!other=a") && !is_undecided("!other=a k1=a"));
     assert_eq!(kind(&setup, "k1=a", &outcome("!other=a")), None);
+    assert_eq!(kind(&setup, "line1=a line2=b", &outcome("!k1=a")), None, "both may be of k1");
 }
 
 #[test]

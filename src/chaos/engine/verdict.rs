@@ -225,7 +225,7 @@ impl Doubt {
     pub fn text(self) -> &'static str {
         match self {
             Doubt::UnknownLetters => {
-                "outputs are missing, and the dead letters do not show whether they are theirs. Put the id of the record or the whole input into each dead letter"
+                "outputs are missing, and the dead letters do not show whether they are theirs. Put the id of its input into each dead letter, and let --input-id and --output-id give an input and its outputs the same id"
             }
             Doubt::CheckAfterRestart => {
                 "the check fails after a restart, which a producer without state may not be able to avoid. Add --reset to let that count"
@@ -239,7 +239,7 @@ impl Doubt {
 
 fn may_be_in_letters(found: &BTreeMap<Kind, Vec<Name>>, letters: &Letters) -> bool {
     let lost_ids = found.get(&Kind::Lost).into_iter().flatten().map(|name| &name.id);
-    (1..=letters.unknown).contains(&BTreeSet::from_iter(lost_ids).len())
+    letters.may_stand_for(BTreeSet::from_iter(lost_ids).len())
 }
 
 /// The first changed output of each id.
