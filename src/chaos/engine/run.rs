@@ -262,7 +262,9 @@ impl<'a> Run<'a> {
     async fn take_news(&mut self) -> Result<(), Failure> {
         let news = self.testbed.relay.take_news();
         for step in news.steps {
-            self.progress.observe(&step);
+            if !self.is_side_write(&step) {
+                self.progress.observe(&step);
+            }
             self.members.observe(&step);
             match &step.event {
                 Event::Fired { number, .. } => {
@@ -284,6 +286,16 @@ impl<'a> Run<'a> {
             self.strike(&strike).await;
         }
         Ok(())
+    }
+
+    /// A service without input may write a heartbeat for ever, so only its outputs show its progress.
+    fn is_side_write(&self, step: &Step) -> bool {
+        let Event::Sent(call) = &step.event else { return false };
+        let outputs = self.setup.output_topics();
+        let is_elsewhere =
+            call.place().is_some_and(|place| !outputs.contains(place.topic.as_str()));
+
+        self.setup.waves.is_empty() && !outputs.is_empty() && is_elsewhere
     }
 
     async fn strike(&mut self, strike: &Strike) {

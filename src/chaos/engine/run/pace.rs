@@ -195,13 +195,12 @@ impl Run<'_> {
             return Ok(None);
         }
         if is_drained {
+            // A program with a database may keep an output there, and send it later.
+            let may_have_outbox = self.setup.reset.is_some() && !self.setup.outputs.is_empty();
             let settle = match self.baseline {
+                _ if may_have_outbox && !is_complete => SETTLE.max(self.idle_time_max()),
                 None => SETTLE_WITHOUT_FAULTS,
                 Some(_) if is_complete && !self.is_armed() => Duration::ZERO,
-                // A program with a database may keep an output there, and send it later.
-                Some(_) if !is_complete && self.setup.reset.is_some() => {
-                    SETTLE.max(self.idle_time_max())
-                }
                 Some(_) => SETTLE,
             };
             return Ok((idle_time >= settle).then_some(Ending::Finished));
@@ -251,7 +250,7 @@ impl Run<'_> {
             }
             (_, Some(topic)) => format!("no client has read the topic {topic}"),
             _ if self.setup.waves.is_empty() && !self.progress.has_written() => {
-                "the program writes nothing; if it waits for records, add --input".to_owned()
+                "the program writes no output; if it waits for records, add --input".to_owned()
             }
             _ if self.setup.waves.is_empty() => {
                 format!("no progress; {}", self.last_exchange())
