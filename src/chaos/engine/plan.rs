@@ -273,21 +273,17 @@ impl Setup {
         self.expect == Promise::ExactlyOnce && self.compare == Comparison::Counts
     }
 
-    /// The same input, with the partitions of each wave one after the other, the last one first.
+    /// The same input with a wave for each partition, in the reverse order of their first records.
     pub fn with_partitions_reversed(&self) -> Setup {
-        let mut waves = Vec::new();
-        for wave in &self.waves {
-            let mut parts = Vec::<Vec<Input>>::new();
-            for input in wave {
-                let is_own = |part: &&mut Vec<Input>| {
-                    part[0].topic == input.topic && part[0].partition == input.partition
-                };
-                match parts.iter_mut().find(is_own) {
-                    Some(part) => part.push(input.clone()),
-                    None => parts.push(vec![input.clone()]),
-                }
+        let mut waves = Vec::<Vec<Input>>::new();
+        for input in self.inputs() {
+            let is_own = |wave: &&mut Vec<Input>| {
+                wave[0].topic == input.topic && wave[0].partition == input.partition
+            };
+            match waves.iter_mut().find(is_own) {
+                Some(wave) => wave.push(input.clone()),
+                None => waves.insert(0, vec![input.clone()]),
             }
-            waves.extend(parts.into_iter().rev());
         }
         Setup { waves, ..self.clone() }
     }

@@ -141,7 +141,7 @@ impl Search<'_> {
         faults: Vec<Planned>,
     ) -> Result<ControlFlow<()>, Failure> {
         let plan = Plan::new(seed, state.setup.clone(), faults);
-        let Trial { outcome, violation, is_repeated_stall } =
+        let Trial { outcome, violation, is_repeated_stall, .. } =
             state.trials.run(&plan, &format!("seed {seed}")).await?;
 
         if let Some(violation) = violation {

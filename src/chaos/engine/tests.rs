@@ -393,3 +393,13 @@ fn a_service_is_not_accused_of_a_batch_that_the_runs_without_faults_did_not_wait
     assert_eq!(verdict::find(&setup, &baseline, &run), None);
     assert_eq!(verdict::doubt(&setup, &baseline, &run), Some(Doubt::ShortBaseline));
 }
+
+#[test]
+fn the_run_that_confirms_a_wrong_value_reorders_partitions_across_waves() {
+    let mut setup = setup(Promise::ExactlyOnce);
+    setup.waves.iter_mut().step_by(2).for_each(|wave| wave[0].partition = 1);
+
+    let reversed = setup.with_partitions_reversed();
+    let keys = Vec::from_iter(reversed.inputs().filter_map(|input| input.record().key));
+    assert_eq!(keys, ["k2", "k4", "k1", "k3"]);
+}

@@ -26,6 +26,20 @@ pub(super) struct Trial {
     pub violation: Option<Violation>,
     /// Whether the violation rests on two runs that have stalled.
     pub is_repeated_stall: bool,
+    /// Why a run without a violation has not passed.
+    doubt: Option<String>,
+}
+
+impl Trial {
+    fn result(&self) -> RunResult {
+        match self.outcome.ending {
+            _ if self.violation.is_some() => RunResult::Violated,
+            Ending::Stalled(..) => RunResult::Stalled,
+            _ if self.doubt.is_some() => RunResult::Undecided,
+            _ if self.outcome.fired.is_empty() => RunResult::NoFaultFired,
+            _ => RunResult::Passed,
+        }
+    }
 }
 
 impl Trials<'_> {
@@ -33,7 +47,7 @@ impl Trials<'_> {
         let mut trial = self.attempt(plan).await?;
 
         // A client library may hang by itself now and then.
-        if self.result(plan, &trial) == RunResult::Stalled {
+        if trial.result() == RunResult::Stalled {
             show(&format!("{name} has stalled, and is run again"));
             self.report.notes.push(format!("{name} has stalled, and was run again"));
             let was_stuck =
@@ -54,14 +68,23 @@ impl Trials<'_> {
         let setup = &plan.setup;
         let outcome = run(self.env, setup, &plan.faults, Some(&self.baseline)).await?;
         let mut violation = verdict::find(setup, &self.baseline, &outcome);
+        let mut doubt =
+            verdict::doubt(setup, &self.baseline, &outcome).map(|doubt| doubt.text().to_owned());
 
         let has_wrong_value =
             violation.as_ref().is_some_and(|found| found.kind == Kind::WrongValue);
         if has_wrong_value && setup.compares_fields() {
+            doubt = verdict::changes(setup, &self.baseline, &outcome.outputs).first().map(|change| {
+                format!(
+                    "{}, but that field also depends on the time or on the order between partitions. Give the input its keys with -K, or add --partitions 1 or --ignore-field",
+                    change.text()
+                )
+            });
+
             self.drop_changing_fields(setup).await?;
             violation = verdict::find(setup, &self.baseline, &outcome);
         }
-        Ok(Trial { outcome, violation, is_repeated_stall: false })
+        Ok(Trial { outcome, violation, is_repeated_stall: false, doubt })
     }
 
     /// Two runs in a row may agree in the minute of the day, or in a number that depends on the
@@ -75,22 +98,9 @@ impl Trials<'_> {
         Ok(())
     }
 
-    fn result(&self, plan: &Plan, trial: &Trial) -> RunResult {
-        let outcome = &trial.outcome;
-        match outcome.ending {
-            _ if trial.violation.is_some() => RunResult::Violated,
-            Ending::Stalled(..) => RunResult::Stalled,
-            _ if verdict::doubt(&plan.setup, &self.baseline, outcome).is_some() => {
-                RunResult::Undecided
-            }
-            _ if outcome.fired.is_empty() => RunResult::NoFaultFired,
-            _ => RunResult::Passed,
-        }
-    }
-
     fn add_to_report(&mut self, plan: &Plan, name: &str, trial: &Trial) {
         let outcome = &trial.outcome;
-        let result = self.result(plan, trial);
+        let result = trial.result();
         let reported = RunReport::new(name, plan, outcome, result);
         let faults = Vec::from_iter(plan.faults.iter().map(narration::planned)).join("; ");
         show(&format!("{name}: {} in {:.1} s: {faults}", result.name(), reported.seconds));
@@ -100,8 +110,8 @@ impl Trials<'_> {
         if result != RunResult::Stalled && !outcome.fired.is_empty() {
             report.coverage.on_fired(plan.seed);
         }
-        if let Some(doubt) = verdict::doubt(&plan.setup, &self.baseline, outcome) {
-            report.doubt.get_or_insert_with(|| format!("in {name} {}", doubt.text()));
+        if let Some(doubt) = &trial.doubt {
+            report.doubt.get_or_insert_with(|| format!("in {name} {doubt}"));
         }
 
         add_hazards(&plan.setup, outcome, report);
