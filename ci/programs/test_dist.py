@@ -24,8 +24,10 @@ def test_the_tarball_has_its_checksum_and_serves(dist, tmp_path):
     [checksum] = dist.glob("*.tar.gz.sha256")
     subprocess.run(["sha256sum", "--check", checksum], cwd=dist, check=True)
     subprocess.run(["tar", "-xf", checksum.with_suffix("")], cwd=tmp_path, check=True)
+    assert list(tmp_path.glob("*/docs/start.md"))
 
     [binary] = tmp_path.glob("ottla-*/ottla")
+    assert "Tokio Contributors" in binary.with_name("NOTICES").read_text()
     command = [binary, "dev", "--nodes=1", "--", "sh", "-c", PRINT_GREETING, binary]
     assert subprocess.check_output(command, cwd=tmp_path, text=True, timeout=120) == "hello\n"
 
