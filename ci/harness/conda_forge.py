@@ -2,6 +2,7 @@
 
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 from brokers import TARGET
@@ -16,3 +17,9 @@ def program(name: str, package: str) -> Path:
         shutil.rmtree(prefix, ignore_errors=True)
         subprocess.run(["micromamba", "create", "-qy", "-p", prefix, "-c", "conda-forge", package], check=True)
     return path
+
+
+if __name__ == "__main__":
+    # `ci/python -m conda_forge NAME=VERSION ARGUMENTS…` runs the program that is named like its package.
+    pinned, *arguments = sys.argv[1:]
+    sys.exit(subprocess.call([program(pinned.partition("=")[0], pinned), *arguments]))

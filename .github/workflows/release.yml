@@ -1,0 +1,32 @@
+# The files become artifacts of the run. Nothing is published.
+name: Release
+on:
+  push:
+    tags: ["v*"]
+  workflow_dispatch:
+permissions:
+  contents: read
+
+jobs:
+  packages:
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 120
+    container:
+      # The binary must not need a newer C library than the image has.
+      image: rust:1.95-bookworm
+      options: --privileged
+    env: { BUILDAH_ISOLATION: chroot, STORAGE_DRIVER: vfs }
+    steps:
+      - uses: actions/checkout@v5
+        with: { persist-credentials: false }
+      - run: git config --global --add safe.directory "$PWD"
+      - run: ci/tools buildah ca-certificates dpkg-dev python3
+      - run: deploy/release
+      - uses: actions/upload-artifact@v4
+        with:
+          name: ottla-${{ runner.arch }}
+          path: target/packages
+          if-no-files-found: error
