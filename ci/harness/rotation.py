@@ -2,6 +2,7 @@
 
 import argparse
 import os
+import platform
 import shlex
 
 from brokers import ROOT
@@ -21,6 +22,8 @@ SHARES = {
 DIFFERENTIAL_SHARES = 3
 # One test each.
 ENGINE_SHARES = 11
+# The files of ci/platforms. The virtual machine of the last two runs only a binary for x86-64.
+PLATFORMS = ["release", "chart", *(["systemd", "podman"] if platform.machine() == "x86_64" else [])]
 CLIENT_SUITES = ["franz-go", "kafka-python", "librdkafka", "librdkafka-kip848"]
 
 
@@ -38,6 +41,7 @@ def parts(cycle: int) -> list[list[str]]:
     commands += shares("differential", 1, "-k", "under_each_policy")
 
     commands += shares("engines", ENGINE_SHARES, f"--nodes={3 if cycle % 2 else 1}")
+    commands += [["ci/system", "ci/platforms", "-k", f"test_{name}.py"] for name in PLATFORMS]
     return commands + [["ci/suites/run", suite, f"--number={cycle}"] for suite in CLIENT_SUITES]
 
 

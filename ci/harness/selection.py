@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-# Each of their tests starts a real Kafka or an engine.
-SUITES_WITHOUT_CORE = {"differential", "engines"}
+# Each of their tests starts a real Kafka, an engine, or a platform such as a virtual machine.
+SUITES_WITHOUT_CORE = {"differential", "engines", "platforms"}
 
 
 def suites(root: Path) -> list[str]:
