@@ -51,7 +51,7 @@ impl Letters {
         for letter in actual.iter().filter(is_letter) {
             let owner = owners.of(letter);
 
-            // A restart writes the usual letters again. Only their values show which ones those are.
+            // A restart writes the usual letters again. Only their values identify them.
             let is_usual = match baseline.stable_part.has_values(topic) {
                 true => usual_marks.contains(&mark(letter)),
                 false => unseen.extract_if(.., |usual| *usual == owner).next().is_some(),

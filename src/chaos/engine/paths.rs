@@ -46,7 +46,8 @@ impl Calls {
 
         for (index, step) in steps.iter().enumerate() {
             let Event::Sent(call) = &step.event else { continue };
-            let is_output = matches!(&**call, Call::Produce(produce) if outputs.contains(&*produce.place.topic));
+            let is_output = call.point() == Point::Produce
+                && call.place().is_some_and(|place| outputs.contains(place.topic.as_str()));
 
             if is_output || stop.is_none_or(|stop| index < stop) {
                 calls.add(call);

@@ -252,7 +252,7 @@ impl Report {
             self.conclude(Verdict::Inconclusive, doubt);
         } else if !gaps.is_empty() {
             let summary = format!(
-                "not each fault was tried where the program {}. It must do that in each run, before it is stopped",
+                "some faults were not tried where the program {}. It must do that in each run, before it is stopped",
                 examples(gaps)
             );
             self.conclude(Verdict::Inconclusive, summary);

@@ -288,14 +288,15 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// A service without input may write a heartbeat for ever, so only its outputs show its progress.
+    /// A heartbeat may go on for ever. So a write is progress only if it is an output, or if the
+    /// program reads it again.
     fn is_side_write(&self, step: &Step) -> bool {
         let Event::Sent(call) = &step.event else { return false };
+        let Some(Place { topic, .. }) = call.place() else { return false };
         let outputs = self.setup.output_topics();
-        let is_elsewhere =
-            call.place().is_some_and(|place| !outputs.contains(place.topic.as_str()));
+        let is_read = self.progress.read_places.iter().any(|place| place.topic == *topic);
 
-        self.setup.waves.is_empty() && !outputs.is_empty() && is_elsewhere
+        !outputs.is_empty() && !outputs.contains(topic.as_str()) && !is_read
     }
 
     async fn strike(&mut self, strike: &Strike) {

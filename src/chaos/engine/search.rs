@@ -114,7 +114,7 @@ impl Search<'_> {
             return Ok(());
         }
 
-        show(&format!("a pass needs {} more, so the search goes on", plural(gaps.len(), "seed")));
+        show(&format!("a pass needs {}, so the search goes on", plural(gaps.len(), "more seed")));
         for gap in gaps {
             let seeds = self.seeds(state);
             let drawn = (!requested.contains(&gap.seed)).then(|| seeds.draw(gap.seed));

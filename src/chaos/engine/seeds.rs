@@ -180,7 +180,7 @@ impl Seeds<'_> {
         Entry { template, path: Some(&cell.path) }
     }
 
-    /// A share consumer that rightly releases a record after each denial would use up its deliveries.
+    /// A share consumer that releases a record after each denial would use up its deliveries.
     fn may_deny_again(&self) -> bool {
         !self.baseline.habits.has_share_group
     }
@@ -189,7 +189,7 @@ impl Seeds<'_> {
         let mut templates =
             Vec::from_iter(SWEEP.into_iter().filter(|template| self.fits(*template)));
 
-        // That fault takes long and finds duplicates, so it comes last where those are allowed or aborted.
+        // A lasting timeout is slow and finds duplicates, so it comes last where those do no harm.
         if self.setup.expect == Promise::AtLeastOnce
             || self.baseline.habits.points.contains(&EndTransaction)
         {

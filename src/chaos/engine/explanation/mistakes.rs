@@ -157,7 +157,7 @@ impl<'a> Story<'a> {
         }
     }
 
-    /// Whether a transaction has committed the record's offset before its write, and before any abort.
+    /// Whether a transaction has committed the record's offset before its write and any abort.
     fn is_committed_by_earlier_transaction(&self) -> bool {
         let is_own_write =
             |call: &Call| matches!(call, Call::Produce(produce) if self.is_own(produce));

@@ -195,15 +195,7 @@ impl Run<'_> {
             return Ok(None);
         }
         if is_drained {
-            // A program with a database may keep an output there, and send it later.
-            let may_have_outbox = self.setup.reset.is_some() && !self.setup.outputs.is_empty();
-            let settle = match self.baseline {
-                _ if may_have_outbox && !is_complete => SETTLE.max(self.idle_time_max()),
-                None => SETTLE_WITHOUT_FAULTS,
-                Some(_) if is_complete && !self.is_armed() => Duration::ZERO,
-                Some(_) => SETTLE,
-            };
-            return Ok((idle_time >= settle).then_some(Ending::Finished));
+            return Ok(self.has_settled(is_complete).then_some(Ending::Finished));
         }
 
         let has_returned =
@@ -211,6 +203,26 @@ impl Run<'_> {
         let is_idle = (is_complete && has_returned && idle_time >= SETTLE)
             || idle_time >= self.idle_time_max();
         Ok((may_idle && self.is_all_delivered() && is_idle).then_some(Ending::Idle))
+    }
+
+    /// Whether a program that has committed all its input will do nothing more that counts.
+    fn has_settled(&self, has_all_outputs: bool) -> bool {
+        if has_all_outputs {
+            // A fault may still wait for a write to a topic that is no output.
+            return !self.is_armed() || self.now().since(self.progress.advanced_at) >= SETTLE;
+        }
+
+        // A service with a database may keep an output there, and send it later. A job that exits
+        // when it is done is started again and again, and so is never silent for long.
+        let may_have_outbox = self.setup.reset.is_some()
+            && !self.setup.outputs.is_empty()
+            && !self.instances.has_succeeded_once();
+        let silence = match self.baseline {
+            _ if may_have_outbox => SETTLE.max(self.idle_time_max()),
+            Some(_) => SETTLE,
+            None => SETTLE_WITHOUT_FAULTS,
+        };
+        self.idle_time() >= silence
     }
 
     /// The program may have committed the rest as it stopped.
