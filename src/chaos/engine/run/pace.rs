@@ -78,9 +78,12 @@ impl Run<'_> {
         let read =
             progress.read_places.iter().filter(|place| topics.contains(place.topic.as_str()));
 
+        // In a cooperative rebalance a member first gets an empty assignment. Its partitions move
+        // later, which would be a fault in a run that must have none.
         let instances = self.setup.instances as usize;
         let has_all = read.count() == topics.len() * self.setup.partitions as usize
             && (&progress.assigned | &progress.readers).len() >= instances
+            && progress.readers.len() >= instances.min(self.setup.partitions as usize)
             && (instances == 1 || self.idle_time() >= WAVE_PAUSE);
         let has_waited = match progress.reading_at {
             Some(since) => self.now().since(since) >= START_WAIT,
