@@ -89,10 +89,14 @@ impl<'a> Story<'a> {
     fn mistake_of_stall(&self) -> &'static str {
         let starts = self.steps().filter(|step| matches!(step.event, Event::Started { .. }));
         let has_transactions = self.sent().any(|call| call.transaction().is_some());
+        let mut after_fault =
+            self.steps().skip_while(|step| !matches!(step.event, Event::Fired { .. }));
+        let has_abort = after_fault
+            .any(|step| matches!(&step.event, Event::Replied(call, _) if is_abort(call)));
 
         if starts.count() > self.plan.faults.len() + self.plan.setup.instances as usize {
             "It fails again after each restart. Let it start from whatever a crash leaves behind, and take a record that comes again."
-        } else if has_transactions && !self.has_restart() && !self.sent().any(is_abort) {
+        } else if has_transactions && !self.has_restart() && !has_abort {
             "It does not recover from a failed transaction. Abort it and seek back to the committed offsets, or exit."
         } else {
             "It does not go on after the fault. Retry what has failed, or exit. If it only waits for a timer, raise --patience."
