@@ -12,7 +12,7 @@ SHARES = {
     "clients": 14,
     "console": 2,
     "operations": 11,
-    "programs": 12,
+    "programs": 22,
     "queues": 3,
     "schemas": 1,
     "security": 7,

@@ -57,9 +57,7 @@ public class Billing {
     }
 
     private static KafkaProducer<String, String> producer(Map<String, String> own) {
-        Properties all = settings(own);
-        all.putAll(Map.of("delivery.timeout.ms", "3000", "request.timeout.ms", "2000"));
-        return new KafkaProducer<>(all, new StringSerializer(), new StringSerializer());
+        return new KafkaProducer<>(settings(own), new StringSerializer(), new StringSerializer());
     }
 
     private static ProducerRecord<String, String> invoice(ConsumerRecord<String, String> order) {

@@ -40,7 +40,7 @@ def invoice(order: Message) -> dict[str, Any]:
 
 
 def at_least_once() -> None:
-    producer = Producer(CLUSTER | {"enable.idempotence": True, "message.timeout.ms": 2000})
+    producer = Producer(CLUSTER | {"enable.idempotence": True})
     failures: list[KafkaError] = []
 
     def on_delivery(error: KafkaError | None, _message: Message) -> None:
@@ -60,7 +60,7 @@ def at_least_once() -> None:
 
 def exactly_once() -> None:
     identity = {"transactional.id": f"billing-{os.environ['INSTANCE']}"}
-    producer = Producer(CLUSTER | identity | {"transaction.timeout.ms": 5000, "message.timeout.ms": 2000})
+    producer = Producer(CLUSTER | identity)
     producer.init_transactions()
 
     for orders in batches():

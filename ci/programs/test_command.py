@@ -95,6 +95,14 @@ def test_a_signal_ends_all_that_it_has_started_and_nothing_else(folder, leftover
         (["run", *TOPICS, "--html=none/report.html", "--", "true"], "a directory that exists"),
         (["run", *TOPICS, "--compare=last-value", "--expect=at-most-once", "--", "true"], "leave out --compare"),
         (["run", "--input=orders=array.json", "--output=o", "--", "true"], "one record in each line"),
+        (["run", *TOPICS, "--schema=orders=order.avsc", "--", "true"], "write TOPIC-value or TOPIC-key"),
+        (["run", *TOPICS, "--schema=orders-value=none.avsc", "--", "true"], "none.avsc: cannot read it"),
+        (["run", *TOPICS, "--schema=orders-value=array.json", "--", "true"], "--schema orders-value:"),
+        (["run", *TOPICS, "--schema=orders-value", "--", "true"], "needs =FILE"),
+        (["run", *TOPICS, "--schema=orders-value=invoice.proto", "--", "true"], "the value does not fit"),
+        (["run", *TOPICS, "--schema=orders-value=order.proto", "--message=Order", "--", "true"], "is not SUBJECT=NAME"),
+        (["run", *TOPICS, "--schema=orders-value=order.avsc", "--input-id=value.x", "--", "true"], "for the input"),
+        (["run", "--output=invoices", "--ignore-field=host", "--", *PRODUCER], "no output has this field"),
         (["replay", "later.json"], "the plan has format 2, and this version reads 1"),
         (["replay", "orders.jsonl"], "it is no plan"),
     ],
@@ -138,7 +146,31 @@ def test_a_producer_without_input_is_tested(folder):
     done = chaos(
         folder, "run", "--output=invoices", "--expect=exactly-once", "--seed=2", "--seeds=2", "--", *PRODUCER, code=0
     )
-    assert done.stdout.startswith("passed: no violation of exactly-once in 2 seeds, with 2 faults")
+    assert done.stdout.startswith("passed: no violation of exactly-once in 4 seeds, with 4 faults")
+    assert "is taken to have no state" in done.stdout
+
+
+def test_a_check_that_fails_after_the_restart_of_a_producer_is_no_pass(folder):
+    check = f"--check=[ $({BINARY} consume invoices -e | wc -l) = 20 ]"
+    flags = ["--output=invoices", "--expect=exactly-once", check, "--seeds=1"]
+    assert "the check fails after a restart" in chaos(folder, "run", *flags, "--", *PRODUCER, code=11).stdout
+
+
+def test_a_service_is_watched_until_its_next_poll(folder):
+    script = f"{BINARY} topic list; sleep 3; [ -e sent ] || {PRODUCER[-1]}; touch sent; sleep 600"
+    flags = ["--output=invoices", "--partitions=1", "--expect=exactly-once", "--reset=rm -f sent", "--patience=60s"]
+    done = chaos(folder, "run", *flags, "--seed=4", "--seeds=1", "--replays=1", "--", "sh", "-c", script, code=10)
+    assert "has duplicates" in done.stdout
+
+
+def test_a_write_that_no_fault_reaches_is_a_gap(folder):
+    # Only the two runs without faults write to the second topic.
+    script = f"[ $(wc -l <runs) -gt 2 ] || echo 1 | {BINARY} produce audit; {PRODUCER[-1]}"
+    flags = ["--output=invoices", f"--reset=echo >>runs; {BINARY} topic create audit", "--seeds=1"]
+    lines = chaos(folder, "run", *flags, "--", "sh", "-c", script, code=11).stdout.splitlines()
+
+    assert lines[0].startswith("inconclusive: ") and "writes to audit" in lines[0]
+    assert [line.count("NOT TRIED") for line in lines if line.startswith("  writes to")] == [4, 0]
 
 
 def test_a_run_in_which_no_fault_fires_is_no_pass(folder):

@@ -4,11 +4,11 @@ import json
 
 import pytest
 
-from programs.cases import BUGS, TWINS, chaos, search
+from programs.cases import BUGS, HERE, PYTHON, SCHEMAS, TOPICS, TWINS, chaos, search
 
 SEEDS = 24
-# Combinations of faults begin after 35 seeds at the latest.
-COMBINED = "--seed=40"
+# Combinations of faults begin before this seed, also for the twins with most topics.
+COMBINED = "--seed=60"
 
 
 def name(bug):
@@ -28,10 +28,13 @@ def test_a_bug_is_found_at_its_seed(folder, bug):
     check_finding(search(folder, bug.twin, *flags, bug=bug.name, code=10), bug)
 
 
-@pytest.mark.parametrize("twin", TWINS)
-def test_a_twin_passes_two_seeds(folder, twin):
-    report = search(folder, twin, "--seed=4", "--seeds=2", code=0)
-    assert [run["result"] for run in report["runs"]] == ["passed", "passed"]
+def test_a_twin_passes_only_after_each_path_was_tried(folder):
+    report = search(folder, "go-ordered", "--seed=4", "--seeds=1", code=0)
+    assert [run["name"] for run in report["runs"]] == [f"seed {seed}" for seed in (4, 1, 2, 3, 5)]
+    assert {(cell["point"], cell["topic"], cell["tried"]) for cell in report["coverage"]} == {
+        ("produce", "invoices", True),
+        ("commit", "orders", True),
+    }
 
 
 @pytest.mark.parametrize("twin", TWINS)
@@ -42,8 +45,8 @@ def test_a_twin_shows_no_violation(folder, twin):
 
 
 def test_a_plan_is_shrunk_to_one_fault_and_fails_again(folder):
-    # The first of this seed's three faults loses the response to a write, and is enough.
-    flags = ["--seed=42", "--seeds=1", "--replays=1", "--shrink-time=10min"]
+    # These seeds combine faults, and one that hides the success of a write is enough.
+    flags = ["--seed=42", "--replays=1", "--shrink-time=10min"]
     found = search(folder, "node-at-most-once", *flags, bug="retries", code=10)
     violation = found["violation"]
     assert violation["faults"] == 1 < violation["faults_before"], violation
@@ -54,11 +57,37 @@ def test_a_plan_is_shrunk_to_one_fault_and_fails_again(folder):
 
 
 def test_hazards_warn_without_a_fault(folder):
-    # This seed only answers a write with a timeout, which the producer handles.
-    report = search(folder, "python-exactly-once", "--seed=4", "--seeds=1", bug="offsets-outside", code=0)
-    assert [hazard["kind"] for hazard in report["hazards"]] == ["offsets_outside_transaction"]
+    # The bug only doubles records, which this promise allows.
+    done = chaos(folder, "run", "--json", *TOPICS, "--seeds=1", "--", *PYTHON, "exactly-once", "offsets-outside", code=0)
+    assert [hazard["kind"] for hazard in json.loads(done.stdout)["hazards"]] == ["offsets_outside_transaction"]
 
 
 def test_a_crash_at_the_first_assignment_fires(folder):
-    [run] = search(folder, "go-ordered", "--seed=30", "--seeds=1", code=0)["runs"]
+    [run, *_] = search(folder, "go-ordered", "--seed=31", "--seeds=1", code=0)["runs"]
     assert [fault["text"].endswith("first assignment") and fault["fired"] for fault in run["faults"]] == [True]
+
+
+def test_a_plan_of_the_last_release_still_fails(folder):
+    plan = str(HERE / "released-plan.json")
+    done = chaos(folder, "replay", "--replays=1", plan, "--", *PYTHON, "at-least-once", code=10)
+    assert done.stdout.startswith("violated: seed 2: invoices has duplicates")
+
+
+@pytest.mark.parametrize("language", ["python", "go"])
+def test_a_report_names_a_record_by_a_field_of_its_schema_and_its_plan_needs_no_file(folder, language):
+    flags = ["--seed=3", "--replays=1", "--shrink-time=0s"]
+    found = search(folder, f"{language}-schemas", *flags, bug="ignores-failure", code=10)
+    assert "of 60 records; the first is o" in found["summary"]
+
+    for schema in SCHEMAS:
+        (folder / schema).unlink()
+    chaos(folder, "replay", "--replays=1", found["plan"], code=10)
+
+
+@pytest.mark.parametrize(
+    ("flags", "said"), [([], "add --scram-password"), (["--scram-password=x"], "another password")], ids=["no", "wrong"]
+)
+def test_a_login_that_fails_names_the_flag_for_the_password(folder, flags, said):
+    done = chaos(folder, "run", "--output=invoices", *flags, "--", *TWINS["go-outbox"].command(), code=11)
+    [line] = done.stdout.splitlines()
+    assert said in line

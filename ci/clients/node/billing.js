@@ -6,13 +6,13 @@ const [style, bug] = process.argv.slice(2);
 const kafka = new Kafka({
   brokers: process.env.BOOTSTRAP_SERVERS.split(","),
   logLevel: logLevel.ERROR,
-  retry: { initialRetryTime: 50, retries: 4, restartOnFailure: () => process.exit(1) },
+  retry: { restartOnFailure: () => process.exit(1) },
 });
 const consumer = kafka.consumer({ groupId: "billing", heartbeatInterval: 200, maxWaitTimeInMs: 50 });
 const producer = kafka.producer({
   createPartitioner: Partitioners.DefaultPartitioner,
   // A retry could write an invoice twice.
-  retry: { initialRetryTime: 50, retries: style === "at-most-once" && bug !== "retries" ? 0 : 4 },
+  retry: style === "at-most-once" && bug !== "retries" ? { retries: 0 } : {},
 });
 
 // One send for each invoice. When a leader moves to a broker that has answered its part of a send, KafkaJS 2.2.4 does

@@ -22,7 +22,6 @@ func main() {
 		kgo.HeartbeatInterval(200 * time.Millisecond),
 		kgo.FetchMaxWait(50 * time.Millisecond),
 		kgo.MetadataMinAge(100 * time.Millisecond),
-		kgo.RecordDeliveryTimeout(2 * time.Second),
 		kgo.ProducerLinger(0),
 	}
 	switch bug {
