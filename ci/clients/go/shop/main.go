@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"log"
+	"maps"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -138,6 +139,7 @@ func totals() {
 			return err
 		}
 
+		before := maps.Clone(inMemory)
 		var invoices []*kgo.Record
 		for _, record := range records {
 			fields := parse(record)
@@ -153,7 +155,12 @@ func totals() {
 		if err := session.ProduceSync(ctx, invoices...).FirstErr(); err != nil {
 			return err
 		}
-		_, err := session.End(ctx, kgo.TryCommit)
+
+		// The library aborts the first transaction after a rebalance, and reads its records again.
+		isCommitted, err := session.End(ctx, kgo.TryCommit)
+		if !isCommitted {
+			inMemory = before
+		}
 		return err
 	}
 
