@@ -336,7 +336,7 @@ impl Group {
                     version: 9,
                     client_id,
                     client_host,
-                    unique: Uuid([ids; 16]),
+                    unique: Uuid(((at as u128) << 8 | u128::from(ids)).to_be_bytes()),
                 };
                 self.decide(|groups, ctx| groups.on_join(&request, &joiner, ctx));
             }
