@@ -217,7 +217,8 @@ mod tests {
     #[test]
     fn a_later_module_replaces_the_key_of_its_user() {
         let mut all = source(&[("sasl.username", "old")]);
-        let later = source(&[(JAAS, "PlainLoginModule required username=new;")]);
+        let line = "org.apache.kafka.common.security.plain.PlainLoginModule required username=new;";
+        let later = source(&[(JAAS, line)]);
         merge(&mut all, later.clone(), &JaasFile::default());
 
         assert_eq!(all, later);
