@@ -400,7 +400,9 @@ mod tests {
         delete(deletable(), 1).log_from(2, &[3]).breaks(Invariant::AcknowledgedNeverLost);
         deletable().log_from(2, &[3]).breaks(Invariant::AcknowledgedNeverLost);
         let late = deletable().listed(-2, Some(1), None);
-        delete(late, 1).log_from(1, &[2, 3]).passes();
+        let late = delete(late, 1).log_from(1, &[2, 3]);
+        assert!(late.verdict().is_ok());
+        assert_eq!(late.first_early_violation(), Some(Invariant::AcknowledgedNeverLost));
         let retained = HistoryBuilder::expecting(|expected| expected.retention = true);
         sent_to(retained).log_from(2, &[3]).passes();
     }
