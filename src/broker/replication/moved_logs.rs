@@ -7,14 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ottla_base::warn;
+use ottla_base::{info, warn};
 
-use crate::client::CallError;
+use crate::controller::features::INTEGRITY;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::peers::cluster::ClusterView;
 use crate::peers::peer_call::{PeerCall, PeerReply};
-use crate::protocol::error::ErrorCode;
 use crate::storage::Storage;
 use crate::storage::delete::MovedLog;
 use crate::storage::vouching::Integrity;
@@ -26,28 +25,6 @@ const ANSWER_WAIT_MAX: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// So long a removed log waits for a replica that is repaired, paused or restarted.
 const PATIENCE: Duration = Duration::from_secs(10);
-
-/// Kafka closes its connection at each of our calls. A process that ends does so only once.
-const KAFKA_CLOSES_MIN: u32 = 5;
-
-/// Recognizes the peers that do not know the call. They keep no account of damage, so a move relies
-/// on them as it does in Kafka.
-#[derive(Default)]
-struct OlderPeers {
-    closes_in_a_row: BTreeMap<NodeId, u32>,
-}
-
-impl OlderPeers {
-    /// To be called with the outcome of each call.
-    fn recognize(&mut self, peer: NodeId, reply: &Result<PeerReply, CallError>) -> bool {
-        let closes = self.closes_in_a_row.entry(peer).or_default();
-        *closes = if matches!(reply, Err(CallError::Io(_))) { *closes + 1 } else { 0 };
-
-        let is_earlier_release =
-            matches!(reply, Err(CallError::ErrorResponse { code: ErrorCode::InvalidRequest }));
-        is_earlier_release || *closes >= KAFKA_CLOSES_MIN
-    }
-}
 
 /// The answers of the live replicas in the ISRs, in one round of questions.
 #[derive(Default)]
@@ -69,10 +46,10 @@ async fn remove_or_keep(cluster: Arc<ClusterView>, storage: Arc<Storage>, mut lo
 
     let clock = cluster.env.clock();
     let mut deadline = clock.now().after(PATIENCE);
-    let mut older = OlderPeers::default();
+    let mut has_awaited_scrub = false;
     loop {
         let is_last_round = clock.now() >= deadline;
-        let answers = ask_replicas(&cluster, &logs, &mut older).await;
+        let answers = ask_replicas(&cluster, &logs).await;
         let image = cluster.image();
         let is_needless = |log: &mut MovedLog| {
             answers.whole.contains(&log.id) || image.partition(log.id.0, log.id.1).is_none()
@@ -80,6 +57,11 @@ async fn remove_or_keep(cluster: Arc<ClusterView>, storage: Arc<Storage>, mut lo
         MovedLog::remove_all(logs.extract_if(.., is_needless).collect(), &storage).await;
 
         if !answers.unscrubbed.is_empty() {
+            if !std::mem::replace(&mut has_awaited_scrub, true) {
+                info!(target: LOG_TARGET, partitions = answers.unscrubbed.len(),
+                    "moved replicas keep their disk space until those that stay are scrubbed");
+            }
+
             // A scrub takes as long as its log is large, so the patience begins at its end.
             request_scrubs(&cluster, answers.unscrubbed).await;
             deadline = clock.now().after(PATIENCE);
@@ -99,7 +81,7 @@ async fn remove_or_keep(cluster: Arc<ClusterView>, storage: Arc<Storage>, mut lo
     }
 }
 
-async fn ask_replicas(cluster: &ClusterView, logs: &[MovedLog], older: &mut OlderPeers) -> Answers {
+async fn ask_replicas(cluster: &ClusterView, logs: &[MovedLog]) -> Answers {
     let image = cluster.image();
     let mut by_peer: BTreeMap<NodeId, Vec<TopicIdPartition>> = BTreeMap::new();
     for log in logs {
@@ -111,14 +93,19 @@ async fn ask_replicas(cluster: &ClusterView, logs: &[MovedLog], older: &mut Olde
 
     let mut answers = Answers::default();
     for (peer, mut ids) in by_peer {
+        // Kafka and earlier releases keep no account of damage, so a move relies on them as it does
+        // in Kafka. Only the registration tells them apart: any call can fail for other reasons.
+        if image.broker(peer).is_some_and(|broker| !broker.features.contains_key(INTEGRITY)) {
+            answers.whole.extend(ids);
+            continue;
+        }
+
         ids.retain(|id| !answers.whole.contains(id));
         let Some(address) = cluster.address_of(peer).filter(|_| !ids.is_empty()) else { continue };
 
         let call = PeerCall::Integrity(ids.clone());
         let reply = cluster.call_peer(&address, "moved-logs", call, ANSWER_WAIT_MAX).await;
-        if older.recognize(peer, &reply) {
-            answers.whole.extend(ids);
-        } else if let Ok(PeerReply::Integrity(replies)) = reply {
+        if let Ok(PeerReply::Integrity(replies)) = reply {
             for (id, integrity) in ids.into_iter().zip(replies) {
                 match integrity {
                     Integrity::Whole => _ = answers.whole.insert(id),
@@ -144,36 +131,5 @@ async fn request_scrubs(cluster: &ClusterView, unscrubbed: BTreeMap<TopicIdParti
 
         // The next round repeats a call that has failed.
         _ = cluster.call_peer(&address, "moved-logs", PeerCall::Scrub(ids), ANSWER_WAIT_MAX).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io;
-
-    use super::*;
-
-    const PEER: NodeId = NodeId(1);
-
-    #[test]
-    fn only_a_peer_that_closes_each_connection_is_taken_for_kafka() {
-        let closed = Err(CallError::Io(io::ErrorKind::UnexpectedEof.into()));
-        let mut older = OlderPeers::default();
-
-        for _ in 0..2 {
-            assert!(!older.recognize(PEER, &Ok(PeerReply::Integrity(Vec::new()))));
-            assert!(!(1..KAFKA_CLOSES_MIN).any(|_| older.recognize(PEER, &closed)));
-        }
-
-        assert!(older.recognize(PEER, &closed));
-    }
-
-    #[test]
-    fn a_peer_that_denies_the_call_is_not_taken_for_an_earlier_release() {
-        let refused = |code| Err(CallError::ErrorResponse { code });
-        let mut older = OlderPeers::default();
-
-        assert!(!older.recognize(PEER, &refused(ErrorCode::ClusterAuthorizationFailed)));
-        assert!(older.recognize(PEER, &refused(ErrorCode::InvalidRequest)));
     }
 }

@@ -29,11 +29,16 @@ struct State {
     /// Names that have several addresses, which differ in their ports.
     names: BTreeMap<String, Vec<u16>>,
     ports_drawn: u16,
-    lost_request: LostRequest,
+    request_faults: Arc<Mutex<RequestFaults>>,
 }
 
-/// The API key of the next request that gets lost.
-type LostRequest = Arc<Mutex<Option<i16>>>;
+#[derive(Default)]
+struct RequestFaults {
+    /// The API key of the next request that gets lost.
+    lost: Option<i16>,
+    /// The API key of the requests that break their connections.
+    reset: Option<i16>,
+}
 
 pub struct MemoryListener {
     net: MemoryNet,
@@ -60,7 +65,7 @@ struct Contents {
     writer: Option<Waker>,
     reads: u64,
     writes: u64,
-    lost_request: LostRequest,
+    request_faults: Arc<Mutex<RequestFaults>>,
 }
 
 pub struct MemoryReader(Pipe);
@@ -106,7 +111,12 @@ impl MemoryNet {
 
     /// The next request of this API never arrives, and its connection stays open.
     pub fn lose_request(&self, key: i16) {
-        *self.state().lost_request.lock().unwrap() = Some(key);
+        self.state().request_faults.lock().unwrap().lost = Some(key);
+    }
+
+    /// From now on each request of this API breaks its connection. `None` ends that.
+    pub fn reset_at_requests(&self, key: Option<i16>) {
+        self.state().request_faults.lock().unwrap().reset = key;
     }
 
     /// From now on the name stands for these ports, whichever is asked for.
@@ -155,7 +165,7 @@ impl Net for MemoryNet {
     async fn connect(&self, to: SocketAddr) -> io::Result<MemoryConn> {
         let from = SocketAddr::from((Ipv4Addr::LOCALHOST, self.draw_port()));
         let (there, back) = (Pipe::default(), Pipe::default());
-        there.contents().lost_request = self.state().lost_request.clone();
+        there.contents().request_faults = self.state().request_faults.clone();
         let conn = |local, peer, reads: &Pipe, writes: &Pipe| MemoryConn {
             local,
             peer,
@@ -244,8 +254,11 @@ impl AsyncWrite for MemoryWriter {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
         let key = parts.first().and_then(|frame| frame.get(4..6));
-        let is_lost = |lost: &mut i16| key == Some(&lost.to_be_bytes());
-        if contents.lost_request.lock().unwrap().take_if(is_lost).is_some() {
+        let is_of = |api: i16| key == Some(&api.to_be_bytes());
+        if contents.request_faults.lock().unwrap().reset.is_some_and(is_of) {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
+        }
+        if contents.request_faults.lock().unwrap().lost.take_if(|api| is_of(*api)).is_some() {
             return Poll::Ready(Ok(parts.iter().map(|part| part.len()).sum()));
         }
         let (before, mut room) = (contents.bytes.len(), PIPE_BYTES - contents.bytes.len());

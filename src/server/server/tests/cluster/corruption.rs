@@ -415,6 +415,30 @@ fn a_move_keeps_the_removed_replica_if_none_that_stays_answers() {
 }
 
 #[test]
+fn a_damaged_replica_whose_connections_break_is_not_taken_for_one_of_kafka() {
+    run(async {
+        let test = Written::with_unrepaired_batch().await;
+
+        // The move itself may need an Envelope, so the connections break only after the rename.
+        let mut net = Some(test.cluster.env.net().clone());
+        test.disk(2).set_hook(move |disk, _| {
+            if let Some(net) = net.take_if(|_| disk.contents(Path::new(OLD)).is_none()) {
+                net.reset_at_requests(Some(ENVELOPE));
+            }
+            Ok(())
+        });
+
+        test.cluster.begin_move(&test.old, &[1]).await;
+        sleep(Duration::from_secs(15)).await;
+        assert!(test.has_stray(2));
+
+        test.cluster.env.net().reset_at_requests(None);
+        test.disk(1).set_fault(|_| None);
+        wait_until("the leader is intact", || test.segment(1) == test.intact).await;
+    });
+}
+
+#[test]
 fn a_restarted_replica_is_scrubbed_before_a_move_relies_on_it() {
     run(async {
         for is_damaged in [false, true] {
