@@ -73,6 +73,10 @@ pub fn run(arguments: &Arguments) -> Result<(), Failure> {
     }
     let (runtime, env) = TokioEnv::with_new_runtime()
         .map_err(|error| Failure::Other(format!("the runtime does not start: {error}")))?;
+
+    // The exit ends all tasks. A drop would stop the timers beneath a task that is in a call to the
+    // disk, and its panic would replace the exit code.
+    let runtime = std::mem::ManuallyDrop::new(runtime);
     runtime.block_on(async {
         let no_signals = |error| Failure::Other(format!("signals cannot be caught: {error}"));
         let stop = StopSignals::listen().map_err(no_signals)?;

@@ -46,11 +46,11 @@ use std::sync::{Arc, Mutex};
 
 use ottla_base::{env, types};
 use tokio::runtime::{Builder, Handle, Runtime};
-use tokio::sync::watch;
-use tokio::task::{AbortHandle, JoinHandle};
+use tokio::task::AbortHandle;
 
 use self::clock::TokioClock;
 use self::disk::{TokioDisk, TokioFile};
+use self::embedded::EmbeddedTasks;
 use self::halves::TokioWriter;
 use self::net::TokioNet;
 use self::spare_worker::SpareWorker;
@@ -105,8 +105,8 @@ struct Shared {
     clock: TokioClock,
     net: TokioNet,
     disk: TokioDisk,
-    /// Gets the name of the first task that panics, where a panic does not end the process.
-    panics: Option<watch::Sender<Option<&'static str>>>,
+    /// Set where neither a panic nor the end of the node ends the process.
+    embedded: Option<Arc<EmbeddedTasks>>,
 }
 
 impl TokioEnv {
@@ -156,7 +156,7 @@ impl TokioEnv {
         system: &'static dyn System,
         runtime: Handle,
         descriptors: Descriptors,
-        panics: Option<watch::Sender<Option<&'static str>>>,
+        embedded: Option<Arc<EmbeddedTasks>>,
         spare: Option<SpareWorker>,
     ) -> TokioEnv {
         let Descriptors { files_max, conns_max } = descriptors;
@@ -174,17 +174,8 @@ impl TokioEnv {
             net: TokioNet::default(),
             disk,
             runtime,
-            panics,
+            embedded,
         }))
-    }
-
-    fn watch_for_panic(&self, name: &'static str, task: JoinHandle<()>) {
-        let Some(panics) = self.0.panics.clone() else { return };
-        self.0.runtime.spawn(async move {
-            if task.await.is_err_and(|error| error.is_panic()) {
-                panics.send_modify(|first| *first = first.or(Some(name)));
-            }
-        });
     }
 }
 
@@ -260,10 +251,10 @@ impl Env for TokioEnv {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) -> TokioTask {
-        let task = self.0.runtime.spawn(task);
-        let handle = TokioTask(task.abort_handle());
-        self.watch_for_panic(name, task);
-        handle
+        TokioTask(match &self.0.embedded {
+            Some(tasks) => tasks.spawn(&self.0.runtime, name, Box::pin(task)),
+            None => self.0.runtime.spawn(task).abort_handle(),
+        })
     }
 
     fn offload<R: Send + 'static>(

@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use super::error::Error;
 use super::run_supervised_node;
 use crate::config::builder::StartupConfig;
+use crate::env::Env;
 use crate::server::monitor::{Supervisor, WebAddresses};
 use crate::server::node::Ready;
 
@@ -109,12 +110,13 @@ fn live(
     });
     // As a task, it ends with all other tasks at a kill, and has no chance to clean up before.
     let running = run_supervised_node(runtime.env(), start, supervisor, on_ready, stop);
-    let running = runtime.handle().spawn(running);
+    let (end, ended) = oneshot::channel();
+    runtime.env().spawn("node", async move { drop(end.send(running.await)) });
     runtime.handle().block_on(async {
         tokio::select! {
             biased;
             task = runtime.panicked() => Err(Error::Panicked { node, task }),
-            ended = running => match ended {
+            ended = ended => match ended {
                 Ok(ended) => ended.map_err(|error| Error::Failed { node, error: error.into() }),
                 Err(_) => Err(Error::Panicked { node, task: "node" }),
             },
