@@ -190,6 +190,7 @@ def costly_loads() -> list[Load]:
         json_load("many patterns", {"allOf": [{"pattern": f"^[ab]*$|{n}"} for n in range(1_000)]}, letters[:100]),
         json_load("formats", repeated({"format": "uri"}), "https://shop.example/a?b"),
         json_load("decimal steps", repeated({"items": {"multipleOf": 0.01}}), [19.99] * 1_000),
+        json_load("long decimal steps", repeated({"items": {"multipleOf": 1e-12}}), [19.123456789012] * 1_000),
         json_load("unique items", repeated({"uniqueItems": True}), list(range(10_000))),
         json_load("many properties", {"allOf": [{"properties": dict.fromkeys(names, True)}] * 20}, names),
         json_load("a metaschema", {"$ref": "http://json-schema.org/draft-07/schema#"}, {"items": {"type": "string"}}),

@@ -38,6 +38,29 @@ impl Decimal {
     pub const ONE: Decimal = Decimal { digits: 1, exponent: 0 };
 
     pub fn of(number: &Number) -> Decimal {
+        Decimal::of_short(number).unwrap_or_else(|| Decimal::of_any(number))
+    }
+
+    /// A quick way for numbers such as prices. `None` if the number has many digits.
+    pub fn of_short(number: &Number) -> Option<Decimal> {
+        let magnitude = float(number).abs();
+
+        // No two decimals of up to 15 digits have the same nearest double, and the division rounds
+        // as the parser does. So digits that lead back to the number are its own.
+        let mut digits = (magnitude * 1e6 + 0.5) as u64;
+        if digits >= 10_u64.pow(15) || digits as f64 / 1e6 != magnitude {
+            return None;
+        }
+
+        let mut exponent = if digits == 0 { 0 } else { -6 };
+        while digits > 0 && digits.is_multiple_of(10) {
+            digits /= 10;
+            exponent += 1;
+        }
+        Some(Decimal { digits: digits.into(), exponent })
+    }
+
+    fn of_any(number: &Number) -> Decimal {
         // This notation has the fewest digits that identify the number.
         let text = match number.as_i128() {
             Some(integer) => format!("{:e}", integer.abs()),
@@ -80,5 +103,13 @@ mod tests {
         assert!(!divides("0.01", "19.999") && !divides("3", "1e300") && !divides("100", "10"));
         assert_eq!(parse("1.0e2"), parse("100"));
         assert_eq!(parse("-0.0"), parse("0"));
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn the_quick_way_gives_the_same_decimal(text in "-?[0-9]{1,11}[.][0-9]{1,8}") {
+            let number = parse(&text);
+            assert_eq!(Decimal::of(&number), Decimal::of_any(&number));
+        }
     }
 }

@@ -18,8 +18,9 @@ const TAGS_MAX: usize = 4;
 const SHORT_LIST_MAX: usize = 8;
 /// For writing a value as text, beside the steps for its bytes.
 const TEXT_STEPS: usize = 8;
-/// For turning two numbers into decimals.
-const DECIMAL_STEPS: usize = 60;
+/// For turning a number into a decimal, if it has few digits and if it has many.
+const SHORT_DECIMAL_STEPS: usize = 4;
+const LONG_DECIMAL_STEPS: usize = 90;
 
 impl<'a> Walk<'a> {
     pub(super) fn rules(&mut self, node: &'a Node, value: &'a Instance<'a>) -> Outcome {
@@ -111,12 +112,22 @@ impl<'a> Walk<'a> {
             return Ok(number % step == 0);
         }
 
+        let number = self.decimal(number)?;
+        let step = self.decimal(step)?;
+
         // Each zero between the two exponents takes a division.
-        let number = Decimal::of(number);
-        let step = Decimal::of(step);
-        self.budget
-            .spend(DECIMAL_STEPS + 4 * (number.exponent - step.exponent).clamp(0, 64) as usize)?;
+        self.budget.spend(4 + 4 * (number.exponent - step.exponent).clamp(0, 64) as usize)?;
         Ok(number.is_multiple_of(step))
+    }
+
+    fn decimal(&mut self, number: &Number) -> Result<Decimal, Spent> {
+        let short = Decimal::of_short(number);
+        self.budget.spend(if short.is_some() {
+            SHORT_DECIMAL_STEPS
+        } else {
+            LONG_DECIMAL_STEPS
+        })?;
+        Ok(short.unwrap_or_else(|| Decimal::of(number)))
     }
 
     fn string(&mut self, rules: &'a Rules, text: &str) -> Outcome {
@@ -147,7 +158,7 @@ impl<'a> Walk<'a> {
         let mut indexes = BTreeMap::new();
         for (index, item) in items.iter().enumerate() {
             // The map compares more texts than a binary search does.
-            self.budget.spend(TEXT_STEPS + 2 * search_steps("", index))?;
+            self.budget.spend(TEXT_STEPS + 4 * search_steps("", index))?;
             if let Some(earlier) = indexes.insert(self.text_of(item, index)?, index) {
                 return Err(self.fail(Problem::EqualItems(earlier, index)));
             }
