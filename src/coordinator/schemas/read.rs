@@ -85,7 +85,9 @@ impl Output {
                 if let Some(max_id) = max_id {
                     json["maxId"] = max_id.into();
                 }
-                Ok(json.to_string())
+
+                // `Display` would pass each piece between two escapes through a formatter.
+                Ok(serde_json::to_string(&json).expect("all names are strings"))
             }
             Shape::FirstWith { versions, properties, view, sources } => {
                 let has_all = |(_, version): &(Place, Version)| {

@@ -182,11 +182,16 @@ impl Guid {
 
 impl fmt::Display for Guid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (place, byte) in self.0.iter().enumerate() {
-            let dash = if matches!(place, 4 | 6 | 8 | 10) { "-" } else { "" };
-            write!(f, "{dash}{byte:02x}")?;
+        const DIGITS: &[u8; 16] = b"0123456789abcdef";
+
+        // Each look-up writes a GUID, so the digits bypass the formatting of numbers.
+        let mut text = *b"00000000-0000-0000-0000-000000000000";
+        let nibbles = self.0.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
+        for (digit, nibble) in text.iter_mut().filter(|digit| **digit != b'-').zip(nibbles) {
+            *digit = DIGITS[usize::from(nibble)];
         }
-        Ok(())
+
+        f.write_str(str::from_utf8(&text).expect("the digits are ASCII"))
     }
 }
 
