@@ -638,6 +638,7 @@ impl<E: Env> Log<E> {
         self.pending_checkpoint.on_truncated(files, snapshots, replayed_bytes);
         self.pending_flush.on_truncated();
         self.failed = false;
+        self.assert_nothing_past_end();
         Ok(())
     }
 
@@ -660,6 +661,20 @@ impl<E: Env> Log<E> {
         self.pending_flush.limit(start);
         self.pending_flush.on_truncated();
         self.failed = false;
+        self.assert_nothing_past_end();
         Ok(())
+    }
+
+    /// Holds after a truncation and a recovery. Other records will take the offsets behind the end,
+    /// and anything that is left there would describe them wrongly.
+    ///
+    /// The producers are left out: their offsets come from bytes that no checksum covers.
+    fn assert_nothing_past_end(&self) {
+        let end = self.end();
+        let last_epoch = self.epochs.entries().last();
+        let last_snapshot = self.pending_checkpoint.snapshots().last();
+
+        assert!(last_epoch.is_none_or(|epoch| epoch.start <= end), "no epoch begins past the end");
+        assert!(last_snapshot.is_none_or(|offset| *offset <= end), "no snapshot is past the end");
     }
 }

@@ -168,6 +168,8 @@ impl<E: Env> Log<E> {
         let opening = Opening { env, dir, topic_id, config, known, synced_end, now_ms };
         let mut corrupt_segments = Vec::new();
         let (mut log, report) = opening.run(&mut corrupt_segments).await?;
+        log.assert_nothing_past_end();
+
         // The next checkpoint vouches for its start, and nothing else would flush it before.
         if report.created && known.log_start > Offset(0) && !known.synced_by_owner {
             log.flush().await.map_err(|error| opening.io(error))?;
