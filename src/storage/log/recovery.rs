@@ -358,6 +358,7 @@ impl<E: Env> Opening<'_, E> {
             // An entry is written before its marker, so a crash may leave one although the log is whole.
             rewrite_from: (scanned || !self.known.clean_shutdown)
                 .then_some(self.known.recovery_point),
+            synced_by_owner: self.known.synced_by_owner,
             now_ms: self.now_ms,
             expiration_ms: self.config.producer_id_expiration_ms,
         };

@@ -6,6 +6,7 @@ use std::io;
 
 use crate::env::disk::{Disk, File, Open};
 use crate::env::{Env, FileOf};
+use crate::log::atomic_write::write_unsynced;
 use crate::log::index;
 use crate::log::producer_snapshot;
 use crate::log::producer_state::ProducerStates;
@@ -13,6 +14,7 @@ use crate::log::read::{LogView, ReadError, SegmentView};
 use crate::log::scan::{BatchScanner, Step};
 use crate::log::segment::{FileKind, segment_path};
 use crate::log::txn_index::{self, AbortedTxn, MARKER_BYTES_MAX};
+use crate::log::write_error::is_out_of_resources;
 use crate::protocol::records::batch::BatchHeader;
 use crate::types::{Offset, ProducerId};
 
@@ -22,15 +24,18 @@ const SNAPSHOT_BYTES_MAX: u64 = 1 << 30;
 /// What to restore.
 pub struct ReplayRange {
     pub end: Offset,
-    /// The transaction index is trusted only below this offset, and rebuilt after it.
+    /// Set after a crash. The transaction index is trusted only below this offset, and rebuilt after
+    /// it. The snapshot of each roll that the replay passes is written again.
     pub rewrite_from: Option<Offset>,
+    /// See `CheckpointState`.
+    pub synced_by_owner: bool,
     pub now_ms: i64,
     pub expiration_ms: i64,
 }
 
 pub struct RestoredProducers {
     pub producers: ProducerStates,
-    /// The snapshots that remain: the newest valid one, and older ones.
+    /// The snapshots that remain: the newest valid one, older ones, and the rebuilt ones.
     pub snapshots: Vec<Offset>,
     /// The transactions that were aborted from `rewrite_from` on.
     pub aborted: Vec<AbortedTxn>,
@@ -46,7 +51,13 @@ pub async fn producers_at<E: Env>(
 ) -> Result<RestoredProducers, ReadError> {
     let usable = &snapshots[..snapshots.partition_point(|offset| *offset <= end)];
     // With this time no producer expires.
-    let span = ReplayRange { end, rewrite_from: None, now_ms: 0, expiration_ms: i64::MAX };
+    let span = ReplayRange {
+        end,
+        rewrite_from: None,
+        synced_by_owner: false,
+        now_ms: 0,
+        expiration_ms: i64::MAX,
+    };
     restore_producers(view, usable, &span).await
 }
 
@@ -85,6 +96,9 @@ pub async fn restore_producers<E: Env>(
             break;
         }
         from = part.end;
+        if span.rewrite_from.is_some() {
+            replay.write_snapshot(from).await?;
+        }
     }
     // Not before the replay: a later marker would bring a producer back without its sequence.
     let Replay { mut restored, writers, .. } = replay;
@@ -164,6 +178,25 @@ impl<E: Env> Replay<'_, E> {
             }
             scanner.skip(&batch);
         }
+    }
+
+    /// Replaces the snapshot of the roll at `base`. Retention and compaction will take batches from
+    /// the segments before it, and a later replay of those would miss sequences and markers.
+    async fn write_snapshot(&mut self, base: Offset) -> io::Result<()> {
+        let path = segment_path(&self.view.dir, base, FileKind::Snapshot);
+        let snapshot = producer_snapshot::encode(&self.restored.producers);
+        let file = match write_unsynced(self.view.env.disk(), &path, &snapshot) {
+            // A log must open on a full disk, too.
+            Err(error) if is_out_of_resources(&error) => return Ok(()),
+            written => written?,
+        };
+
+        // The checkpoint that raises the recovery point syncs the name.
+        if !self.span.synced_by_owner {
+            file.sync().await?;
+        }
+        self.restored.snapshots.push(base);
+        Ok(())
     }
 
     /// Whether a batch that looks like data may decide which records are visible. Any other only

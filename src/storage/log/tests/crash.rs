@@ -757,3 +757,25 @@ fn a_start_forgets_no_producer_that_wrote_after_the_snapshot() {
         append(&mut log, &numbered(Some((1, 1)), 1, 10, 0));
     });
 }
+
+#[test]
+fn a_crash_after_a_roll_does_not_let_retention_take_the_producers_along() {
+    run(async {
+        let env = memory();
+        let config = LogConfig { retention_bytes: Some(1000), ..small() };
+        let (mut log, _) = open(&env, &config, unclean(Offset(0))).await.unwrap();
+        for sent in [numbered(Some((7, 0)), 1, 1500, 0), batch(1, 1500, 0)] {
+            append(&mut log, &sent);
+            sync(&mut log).await;
+        }
+
+        let (mut log, _) = open(&env, &config, unclean(Offset(0))).await.unwrap();
+        log.on_measured(log.begin_measure().unwrap().execute().await.unwrap());
+        let deletion = log.begin_delete_old_segments(log.end(), 0).unwrap().unwrap();
+        deletion.rename_files().await.unwrap();
+
+        let (log, _) = open(&env, &config, unclean(Offset(0))).await.unwrap();
+        assert_eq!(log.start(), Offset(1));
+        assert!(log.producers().get(ProducerId(7)).is_some());
+    });
+}
