@@ -145,10 +145,14 @@ impl<E: Env> SegmentDeletion<E> {
     /// Renames the files, so that a later start ignores them. Reads still find them, see `LogView::open`. After
     /// `DiskFull` it can be tried again.
     pub async fn rename_files(&self) -> Result<(), WriteError> {
+        // A power loss may end the deletion at any segment, which then is the first one.
+        for &base in self.bases[1..].iter().chain([&self.next]) {
+            self.sync_producers(base).await?;
+        }
+
         // The next segment may be new, so its name must be durable first. If a power loss kept the renames
         // but not this name, there would be no segment, and offsets would start again from 0.
         let disk = self.env.disk();
-        self.sync_producers().await?;
         disk.sync_dir(&self.dir).await.map_err(WriteError::of_sync)?;
         for &base in &self.bases {
             // Records without their transaction index would all look committed. A start removes indexes without
@@ -171,11 +175,11 @@ impl<E: Env> SegmentDeletion<E> {
     }
 
     /// Syncs the producer snapshot. Afterwards only this snapshot has the producers of the deleted records.
-    async fn sync_producers(&self) -> Result<(), WriteError> {
+    async fn sync_producers(&self, base: Offset) -> Result<(), WriteError> {
         match self
             .env
             .disk()
-            .open(&segment_path(&self.dir, self.next, FileKind::Snapshot), Open::Existing)
+            .open(&segment_path(&self.dir, base, FileKind::Snapshot), Open::Existing)
         {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(WriteError::of_write(error)),
