@@ -7,6 +7,7 @@
 //!
 //! Start at `search`, then read `elections`, a small world. The search needs no scheduler and no
 //! simulated disk, and shares only `sim/invariants` and the random numbers with the random runs.
+//! Only `log`, whose walks use real files, runs in the simulated world.
 
 #![cfg(madsim)]
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -72,6 +73,7 @@ macro_rules! scope {
 mod coordinator;
 mod elections;
 mod groups;
+mod log;
 mod network;
 mod queue;
 mod quorum;
@@ -97,6 +99,9 @@ pub struct Arguments {
     /// The seed of the first walk
     #[arg(long, default_value_t = 1, requires = "walks", value_parser = clap::value_parser!(u64).range(..u64::MAX / 2))]
     seed: u64,
+    /// Only the walks of one real log on the simulated disk
+    #[arg(long, requires = "walks")]
+    log: bool,
     /// Only this scope of the quorum, such as `epochs=2,timeouts=3,writes=1`
     #[arg(long)]
     quorum: Option<quorum::Scope>,

@@ -71,6 +71,12 @@ fn tasks(arguments: &Arguments) -> Vec<Task> {
     ];
 
     let mut tasks: Vec<Task> = worlds.into_iter().flatten().collect();
+    tasks.push(Task {
+        name: "--log".to_owned(),
+        is_chosen: arguments.log,
+        walk: Box::new(super::log::walk_all),
+    });
+
     if tasks.iter().any(|task| task.is_chosen) {
         tasks.retain(|task| task.is_chosen);
     }

@@ -1,0 +1,110 @@
+//! Random walks of one real log on the simulated disk, which is compared with a list.
+//!
+//! There is no network and no request, so a step costs little, and crashes meet the short moments
+//! inside a truncation, a deletion or a compaction. `owner` does to the log what a broker does,
+//! `list` knows what the log must hold, and `comparison` reads it back.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use ottla::env::erased::DynEnv;
+use ottla_sim_world::disk::power_loss::SurvivingWrites;
+use ottla_sim_world::prng::{Prng, Subsystem};
+use ottla_sim_world::world::{Hardware, Kill, Running, World};
+
+use self::owner::{Memory, Shared};
+use super::search::{Violation, without_panic};
+use super::walk::Walks;
+
+mod comparison;
+mod list;
+mod owner;
+
+const HARDWARE: Hardware = Hardware { drift_ppm: 0, wall_offset_ms: 0, disk_bytes: 64 << 20 };
+
+const LIVES_PER_WALK: usize = 30;
+/// The shortest lives end inside the recovery.
+const LIFETIME: Range<Duration> = Duration::from_millis(1)..Duration::from_millis(400);
+
+/// A violation is printed with so many of the last steps.
+const PRINTED_STEPS_MAX: usize = 60;
+
+/// One walk for each seed, until the first violation.
+pub fn walk_all(seeds: Range<u64>) -> Walks {
+    let mut walks = Walks::default();
+    for seed in seeds {
+        let shared = Shared(Arc::new(Mutex::new(Memory::draw(seed))));
+        let outcome = without_panic(|| World::run(seed, |world| walk(world, seed, shared.clone())));
+
+        let Memory { steps, counts, .. } = &mut *shared.lock();
+        walks.count += 1;
+        walks.steps += steps.len();
+        keep_largest(&mut walks.counts_max, counts);
+
+        if let Err(why) = outcome {
+            let path = steps.split_off(steps.len().saturating_sub(PRINTED_STEPS_MAX));
+            walks.violation = Some(Violation { why, path });
+            break;
+        }
+    }
+    walks
+}
+
+fn keep_largest(all: &mut BTreeMap<&'static str, usize>, counts: &BTreeMap<&'static str, usize>) {
+    for (what, count) in counts {
+        let largest = all.entry(what).or_default();
+        *largest = (*largest).max(*count);
+    }
+}
+
+async fn walk(world: World, seed: u64, shared: Shared) -> Result<(), String> {
+    let prng = &mut Prng::stream(seed, Subsystem::Fault, 0, 0);
+    let for_owner = shared.clone();
+    let program =
+        move |env| -> Running { Box::pin(owner::run(DynEnv::new(env), for_owner.clone())) };
+    let node = world.add_node("log", &HARDWARE, Arc::new(program));
+
+    for _ in 0..LIVES_PER_WALK {
+        world.start(node);
+        world.sleep(prng.log_duration(LIFETIME)).await;
+        world.exits(node).pop().transpose()?;
+
+        let how = match prng.index(3) {
+            0 => Kill::Process,
+            1 => Kill::Power(SurvivingWrites::Scattered),
+            _ => Kill::Power(*prng.pick(&SurvivingWrites::ALL)),
+        };
+        world.kill(node, how);
+        shared.lock().steps.push(format!("kill: {how:?}"));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_few_walks_take_every_step_and_find_the_log_equal_to_its_list() {
+        let walks = walk_all(1..11);
+
+        assert!(walks.violation.is_none(), "{:?}", walks.violation);
+        for step in ["recoveries", "truncations", "deletions", "swaps", "clean stops"] {
+            assert!(walks.counts_max.contains_key(step), "no {step}");
+        }
+    }
+
+    #[test]
+    fn a_log_that_lacks_the_records_of_its_list_is_a_violation() {
+        let shared = Shared(Arc::new(Mutex::new(Memory::draw(1))));
+        World::run(1, |world| walk(world, 1, shared.clone())).unwrap();
+
+        // The second world has an empty disk, and no checkpoint lets the log notice that.
+        shared.lock().checkpoints = Default::default();
+        let why = World::run(1, |world| walk(world, 1, shared.clone())).unwrap_err();
+
+        assert!(why.contains("was durable"), "{why}");
+    }
+}

@@ -1,0 +1,158 @@
+//! Reads a log as its clients do, and compares each answer with the list.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
+use std::ops::Range;
+
+use bytes::Bytes;
+use ottla::env::disk::File;
+use ottla::env::erased::DynEnv;
+use ottla::log::Log;
+use ottla::log::read::ReadRequest;
+use ottla::protocol::records::batch::Batch;
+use ottla::types::{Offset, ProducerId};
+use ottla_sim_world::prng::Prng;
+
+use super::list::{List, Record, transaction_of};
+use super::owner::{Outcome, PRODUCERS};
+
+#[derive(Clone, Copy, PartialEq)]
+enum Isolation {
+    Committed,
+    Uncommitted,
+}
+
+fn expect_equal<T: Debug + PartialEq>(what: &str, found: T, expected: T) -> Outcome {
+    if found == expected {
+        return Ok(());
+    }
+    Err(format!("{what}: the log has {found:?}, and the list {expected:?}").into())
+}
+
+/// Compares what the log keeps in memory.
+pub fn compare_state(log: &Log<DynEnv>, list: &List) -> Outcome {
+    expect_equal("the offsets", log.start()..log.end(), list.start..list.end())?;
+
+    for batch in list.batches_from(list.start) {
+        let epoch = log.epochs().epoch_for_offset(batch.last_offset());
+        expect_equal("the leader epoch of a batch", epoch, Some(batch.leader_epoch()))?;
+    }
+
+    let open = list.open_transactions(list.end());
+    for producer in PRODUCERS.map(ProducerId) {
+        let state = log.producers().get(producer);
+
+        let last = state.and_then(|state| state.last()).map(|batch| batch.last_offset);
+        let expected = list.last_data_of(producer).map(|batch| batch.last_offset());
+        expect_equal("the last offset of a producer", last, expected)?;
+
+        let first = state.and_then(|state| state.current_txn_first_offset());
+        let expected = open.get(&producer).copied();
+        expect_equal("the start of an open transaction", first, expected)?;
+    }
+    Ok(())
+}
+
+/// Compares what the log reads from its files.
+pub async fn compare_records(log: &Log<DynEnv>, list: &List, prng: &mut Prng) -> Outcome {
+    let anywhere = Offset(prng.between(list.start.0 as u64..list.end().0 as u64 + 1) as i64);
+    let from = *prng.pick(&[list.start, anywhere]);
+    let bytes_max = *prng.pick(&[1, 500, 1 << 20, 1 << 20]);
+
+    let uncleaned = from.max(list.cleaned_end);
+    let batches = read(log, uncleaned..list.end(), bytes_max, Isolation::Uncommitted).await?;
+    if batches != list.batches_from(uncleaned) {
+        return Err(format!("the batches from {uncleaned} on differ from the list").into());
+    }
+
+    let batches = read(log, from..list.stable_end(), bytes_max, Isolation::Committed).await?;
+    let records = batches.iter().flat_map(Record::all_of).filter(|record| record.offset >= from);
+    compare_committed(&Vec::from_iter(records), &list.committed_records(from), list.cleaned_end)?;
+
+    if list.cleaned_end <= list.start {
+        compare_lookup(log, list, prng).await?;
+    }
+    Ok(())
+}
+
+fn compare_committed(found: &[Record], expected: &[Record], cleaned_end: Offset) -> Outcome {
+    let mut unmatched = found.iter().peekable();
+    for record in expected {
+        if unmatched.next_if_eq(&record).is_none() && record.offset >= cleaned_end {
+            return expect_equal("a committed record", unmatched.next(), Some(record));
+        }
+    }
+
+    expect_equal("a committed record", unmatched.next(), None)?;
+    expect_equal("the offsets of the latest values", latest(found), latest(expected))
+}
+
+/// The offset of the latest value of each key that is not deleted.
+fn latest(records: &[Record]) -> BTreeMap<&Option<Bytes>, Offset> {
+    let mut offsets = BTreeMap::new();
+    for Record { offset, key, value, .. } in records {
+        match value {
+            Some(_) => offsets.insert(key, *offset),
+            None => offsets.remove(key),
+        };
+    }
+    offsets
+}
+
+async fn compare_lookup(log: &Log<DynEnv>, list: &List, prng: &mut Prng) -> Outcome {
+    let batches = list.batches_from(list.start);
+    if batches.is_empty() {
+        return Ok(());
+    }
+
+    let timestamp_ms = prng.pick(batches).max_timestamp_ms();
+    let is_due =
+        |record: &Record| record.offset >= list.start && record.timestamp_ms >= timestamp_ms;
+    let expected = batches.iter().flat_map(Record::all_of).find(is_due).map(|record| record.offset);
+
+    let found = log.timestamp_lookup().at_or_after(timestamp_ms, log.end()).await?;
+    expect_equal("the offset of a timestamp", found.map(|found| found.offset), expected)
+}
+
+/// The batches that a consumer does not skip.
+async fn read(
+    log: &Log<DynEnv>,
+    offsets: Range<Offset>,
+    bytes_max: u32,
+    isolation: Isolation,
+) -> Outcome<Vec<Batch>> {
+    let mut request = ReadRequest {
+        from: offsets.start,
+        limit: offsets.end,
+        bytes_max,
+        at_least_one: true,
+        include_aborted_txns: isolation == Isolation::Committed,
+    };
+    let mut batches = Vec::new();
+
+    while request.from < request.limit {
+        let mut slice = log.read(&request)?.resolve().await?;
+        let Some(file) = slice.file else { break };
+        let mut bytes = file.read_at(slice.at, slice.len).await?;
+        let mut aborting = BTreeSet::new();
+        let from = request.from;
+
+        while let Ok(Some(batch)) = Batch::split(&mut bytes) {
+            batch.verify_crc()?;
+            request.from = batch.next_offset();
+
+            let begun = slice.aborted_txns.extract_if(.., |txn| txn.first <= batch.last_offset());
+            aborting.extend(begun.map(|txn| Some(txn.producer)));
+            if isolation == Isolation::Committed && batch.is_control() {
+                aborting.remove(&transaction_of(&batch));
+            } else if !aborting.contains(&transaction_of(&batch)) {
+                batches.push(batch);
+            }
+        }
+
+        if request.from <= from {
+            return Err(format!("a read from {from} gets no further").into());
+        }
+    }
+    Ok(batches)
+}

@@ -1,0 +1,415 @@
+//! One life of the process that owns the log: it opens the log, and takes random steps.
+//!
+//! The steps keep the order that `partition` and `storage` keep. The checkpoint files of the log
+//! directory are a value in `Memory`, so a change of them is atomic and durable at once.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use ottla::env::Env;
+use ottla::env::disk::Disk;
+use ottla::env::erased::DynEnv;
+use ottla::log::checkpoint::{LogCheckpoint, write_checkpoints};
+use ottla::log::cleaner::CleanerOptions;
+use ottla::log::cleaner::throttle::Throttle;
+use ottla::log::flush_batch::FlushBatch;
+use ottla::log::producer_state::AppendOrigin;
+use ottla::log::recovery::CheckpointState;
+use ottla::log::txn_marker::TxnMarker;
+use ottla::log::{Log, LogConfig};
+use ottla::protocol::records::batch::Batch;
+use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+use ottla::types::{LeaderEpoch, Offset, ProducerId, ProducerIdAndEpoch, TopicId};
+use ottla_sim_world::prng::{Prng, Subsystem};
+
+use super::comparison::{compare_records, compare_state};
+use super::list::List;
+
+const DIRECTORY: &str = "/data";
+const LOG_DIR: &str = "/data/orders-0";
+const TOPIC: TopicId = TopicId([7; 16]);
+
+/// The first one is only idempotent, and the others are transactional.
+pub const PRODUCERS: Range<i64> = 1..4;
+const KEYS: usize = 8;
+
+/// The log's clock advances so far with each step.
+const STEP_MS: i64 = 10;
+
+pub type Outcome<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Step {
+    Append,
+    Flush,
+    Commit,
+    Checkpoint,
+    Elect,
+    Truncate,
+    DeleteRecords,
+    Retain,
+    Compact,
+    Release,
+    Compare,
+    Stop,
+}
+
+/// Each walk draws the weight of a step from its range.
+const WEIGHTS: [(Step, Range<u64>); 12] = [
+    (Step::Append, 10..40),
+    (Step::Flush, 2..10),
+    (Step::Commit, 1..8),
+    (Step::Checkpoint, 1..8),
+    (Step::Elect, 0..4),
+    (Step::Truncate, 0..6),
+    (Step::DeleteRecords, 0..2),
+    (Step::Retain, 0..4),
+    (Step::Compact, 1..6),
+    (Step::Release, 0..3),
+    (Step::Compare, 1..2),
+    (Step::Stop, 0..3),
+];
+
+/// All that outlives a process, beside the disk.
+pub struct Memory {
+    config: Arc<LogConfig>,
+    weighted_steps: Vec<Step>,
+    list: List,
+    epoch: LeaderEpoch,
+    pub checkpoints: CheckpointState,
+    pub steps: Vec<String>,
+    pub counts: BTreeMap<&'static str, usize>,
+}
+
+#[derive(Clone)]
+pub struct Shared(pub Arc<Mutex<Memory>>);
+
+struct Owner {
+    log: Log<DynEnv>,
+    shared: Shared,
+    prng: Prng,
+}
+
+impl Memory {
+    pub fn draw(seed: u64) -> Memory {
+        let prng = &mut Prng::stream(seed, Subsystem::Plan, 0, 0);
+        let config = LogConfig {
+            segment_bytes: *prng.pick(&[1000, 2000, 8000]),
+            segment_ms: *prng.pick(&[100, 1 << 40]),
+            segment_index_bytes: *prng.pick(&[48, 4000]),
+            index_interval_bytes: *prng.pick(&[1, 300]),
+            retention_ms: *prng.pick(&[None, None, Some(300)]),
+            retention_bytes: *prng.pick(&[None, Some(0), Some(5000)]),
+            cleanup_compact: prng.happens(0.5),
+            ..LogConfig::default()
+        };
+        let repeated = |(step, weights)| vec![step; prng.between(weights) as usize];
+
+        Memory {
+            config: Arc::new(config),
+            weighted_steps: WEIGHTS.into_iter().flat_map(repeated).collect(),
+            list: List::default(),
+            epoch: LeaderEpoch(0),
+            checkpoints: CheckpointState::default(),
+            steps: Vec::new(),
+            counts: BTreeMap::new(),
+        }
+    }
+}
+
+impl Shared {
+    /// The steps are still printed after a panic of the log.
+    pub fn lock(&self) -> MutexGuard<'_, Memory> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn now_ms(&self) -> i64 {
+        self.lock().steps.len() as i64 * STEP_MS
+    }
+
+    fn count(&self, what: &'static str) {
+        *self.lock().counts.entry(what).or_default() += 1;
+    }
+}
+
+/// Returns after a clean stop, or with a violation. The disk never fails, so each error is one.
+pub async fn run(env: DynEnv, shared: Shared) -> Result<(), String> {
+    let life = async { Owner::open(env, shared).await?.take_steps().await };
+    life.await.map_err(|error| error.to_string())
+}
+
+impl Owner {
+    async fn open(env: DynEnv, shared: Shared) -> Outcome<Owner> {
+        env.disk().create_dir_all(Path::new(DIRECTORY))?;
+        env.disk().sync_dir(Path::new("/")).await?;
+
+        let prng = Prng::stream(env.random_u64(), Subsystem::Workload, 0, 0);
+        let config = shared.lock().config.clone();
+        let known = shared.lock().checkpoints;
+        let opening =
+            Log::open_boxed(env, Path::new(LOG_DIR), TOPIC, config, known, shared.now_ms());
+        let (log, _) = opening.await?;
+
+        shared.count("recoveries");
+        shared.lock().checkpoints.clean_shutdown = false;
+        shared.lock().list.on_recovered(log.start(), log.end())?;
+        Ok(Owner { log, shared, prng })
+    }
+
+    async fn take_steps(mut self) -> Outcome {
+        let mut step = *self.prng.pick(&[Step::Compare, Step::Append]);
+        loop {
+            self.record(step);
+            compare_state(&self.log, &self.shared.lock().list)?;
+
+            match step {
+                Step::Append => self.append()?,
+                Step::Flush => self.flush_beside_appends().await?,
+                Step::Commit => self.commit(),
+                Step::Checkpoint => self.checkpoint_beside_appends().await?,
+                Step::Elect => self.shared.lock().epoch.0 += 1,
+                Step::Truncate => self.truncate().await?,
+                Step::DeleteRecords => self.delete_records(),
+                Step::Retain => self.retain().await?,
+                Step::Compact => self.compact().await?,
+                Step::Release => self.log.release(),
+                Step::Compare => self.compare().await?,
+                Step::Stop => return self.stop().await,
+            }
+            step = *self.prng.pick(&self.shared.lock().weighted_steps);
+        }
+    }
+
+    fn record(&self, step: Step) {
+        let log = &self.log;
+        let mut memory = self.shared.lock();
+        let line = format!(
+            "{step:?}, with {}..{} in {} segments; durable {}, committed {}, recovery point {}",
+            log.start(),
+            log.end(),
+            log.segment_count(),
+            log.durable_end(),
+            memory.list.high_watermark,
+            memory.checkpoints.recovery_point,
+        );
+        memory.steps.push(line);
+    }
+
+    async fn compare(&mut self) -> Outcome {
+        let list = self.shared.lock().list.clone();
+        compare_records(&self.log, &list, &mut self.prng).await
+    }
+
+    /// Appends one batch as a leader, or some as a follower.
+    fn append(&mut self) -> Outcome {
+        let now_ms = self.shared.now_ms();
+        let Memory { list, epoch, .. } = &mut *self.shared.lock();
+        let is_leader = self.prng.happens(0.6);
+
+        let first = list.batches.len();
+        for _ in 0..if is_leader { 1 } else { self.prng.between(1..4) } {
+            let batch = draw_batch(list, now_ms, &mut self.prng);
+            list.batches.push(batch.at_offset(list.end(), *epoch));
+        }
+
+        let new = &list.batches[first..];
+        if is_leader {
+            let is_marker = new[0].is_control();
+            let origin = if is_marker { AppendOrigin::Coordinator } else { AppendOrigin::Client };
+            self.log.append_as_leader(&new[0], *epoch, origin, now_ms)?;
+        } else {
+            self.log.append_as_follower(new, *epoch, now_ms)?;
+        }
+        Ok(())
+    }
+
+    /// Syncs run outside the lock of the log, so appends may come between their steps.
+    fn append_sometimes(&mut self) -> Outcome {
+        if self.prng.happens(0.3) { self.append() } else { Ok(()) }
+    }
+
+    async fn flush_beside_appends(&mut self) -> Outcome {
+        let mut files = FlushBatch::default();
+        let Some(end) = self.log.begin_flush(&mut files) else { return Ok(()) };
+
+        self.append_sometimes()?;
+        files.sync(self.log.env().disk(), Path::new(DIRECTORY)).await?;
+        self.append_sometimes()?;
+
+        self.shared.lock().list.durable_end = self.log.on_flushed(end);
+        Ok(())
+    }
+
+    fn commit(&mut self) {
+        let list = &mut self.shared.lock().list;
+        let ends = list.batch_ends(list.high_watermark..=list.durable_end);
+
+        if !ends.is_empty() {
+            list.high_watermark = *self.prng.pick(&ends);
+            self.log.on_high_watermark(list.high_watermark);
+        }
+    }
+
+    async fn checkpoint_beside_appends(&mut self) -> Outcome {
+        let checkpoint = self.log.begin_checkpoint()?;
+        self.append_sometimes()?;
+        self.finish_checkpoint(checkpoint).await
+    }
+
+    async fn finish_checkpoint(&mut self, checkpoint: Option<LogCheckpoint<DynEnv>>) -> Outcome {
+        let mut begun = Vec::from_iter(checkpoint);
+        for done in write_checkpoints(self.log.env(), Path::new(DIRECTORY), &mut begun).await? {
+            self.log.on_checkpointed(done);
+        }
+
+        self.write_checkpoint_files(self.log.recovery_point());
+        Ok(())
+    }
+
+    fn write_checkpoint_files(&self, recovery_point: Offset) {
+        self.shared.lock().checkpoints = CheckpointState {
+            recovery_point,
+            durable_end: recovery_point,
+            log_start: self.log.start_to_checkpoint().unwrap_or_default(),
+            cleaned_end: self.log.cleaned_end(),
+            ..CheckpointState::default()
+        };
+    }
+
+    async fn truncate(&mut self) -> Outcome {
+        let high_watermark = self.shared.lock().list.high_watermark;
+        let ends = self.shared.lock().list.batch_ends(high_watermark..=self.log.end());
+        let Some(&end) = ends.get(self.prng.index(ends.len().max(1))) else { return Ok(()) };
+        let Some(truncation) = self.log.begin_truncate(end)? else { return Ok(()) };
+
+        self.write_checkpoint_files(self.log.recovery_point().min(Offset(end.0 - 1)));
+        self.shared.lock().list.durable_end = self.log.durable_end().min(end);
+        self.shared.lock().epoch.0 += 1;
+
+        let cut = truncation.resolve().await?;
+        self.log.truncate(cut, self.shared.now_ms())?;
+        self.log.flush().await?;
+
+        // Until that flush a crash could bring the truncated batches back.
+        self.shared.lock().list.truncate(end);
+        self.shared.count("truncations");
+        Ok(())
+    }
+
+    fn delete_records(&mut self) {
+        let Memory { list, checkpoints, .. } = &mut *self.shared.lock();
+        let start = self.prng.between(list.start.0 as u64..list.high_watermark.0 as u64 + 1);
+
+        list.start = Offset(start as i64);
+        checkpoints.log_start = list.start;
+        self.log.raise_start(list.start);
+    }
+
+    async fn measure(&mut self) -> Outcome {
+        let Some(measurement) = self.log.begin_measure() else { return Ok(()) };
+
+        let damaged = self.log.on_measured(measurement.execute().await?).pop();
+        damaged.map_or(Ok(()), |(_, damage)| Err(damage.into()))
+    }
+
+    async fn retain(&mut self) -> Outcome {
+        self.measure().await?;
+        let high_watermark = self.shared.lock().list.high_watermark;
+        let deletion = self.log.begin_delete_old_segments(high_watermark, self.shared.now_ms())?;
+        let Some(deletion) = deletion else { return Ok(()) };
+        if deletion.next() > high_watermark {
+            return Err(
+                format!("retention deletes uncommitted records below {}", deletion.next()).into()
+            );
+        }
+
+        let start = self.log.start().max(deletion.next());
+        self.shared.lock().list.next_start = start;
+        deletion.rename_files().await?;
+        self.log.on_segments_deleted(&deletion);
+        self.shared.lock().list.start = start;
+        self.shared.count("deletions");
+
+        deletion.remove_files().await;
+        Ok(())
+    }
+
+    async fn compact(&mut self) -> Outcome {
+        self.measure().await?;
+        let stable_end = self.shared.lock().list.stable_end();
+        let range = self.log.cleanable(stable_end, None);
+        let Some(range) = range.filter(|_| self.log.config().cleanup_compact) else {
+            return Ok(());
+        };
+
+        self.log.allow_gaps();
+        self.write_checkpoint_files(self.log.recovery_point());
+        self.shared.lock().list.cleaned_end = stable_end;
+
+        let options = CleanerOptions {
+            dedupe_bytes: *self.prng.pick(&[200, 4000]),
+            load_factor: 0.9,
+            io_bytes: *self.prng.pick(&[100, 4000]),
+            delete_retention_ms: 10 * STEP_MS,
+            keeps_tombstones: false,
+        };
+        let throttle = Throttle::new(self.log.env(), f64::MAX, Arc::new(|| true));
+        let mut cleaning = self.log.begin_cleaning(range, options, throttle, self.shared.now_ms());
+
+        while let Some(segment) = cleaning.next_segment().await? {
+            segment.prepare().await?;
+            segment.publish().await?;
+            self.log.on_replaced(&segment);
+            self.shared.count("swaps");
+
+            self.append_sometimes()?;
+            segment.remove_old().await;
+        }
+        self.log.on_cleaned(&cleaning);
+        Ok(())
+    }
+
+    async fn stop(&mut self) -> Outcome {
+        self.log.flush().await?;
+        self.shared.lock().list.durable_end = self.log.end();
+
+        let checkpoint = self.log.begin_close(false)?;
+        self.finish_checkpoint(checkpoint).await?;
+        self.shared.lock().checkpoints.clean_shutdown = true;
+        self.shared.count("clean stops");
+        Ok(())
+    }
+}
+
+/// The next batch of some producer, or the end of its transaction.
+fn draw_batch(list: &List, now_ms: i64, prng: &mut Prng) -> Batch {
+    let id = ProducerId(prng.between(0..PRODUCERS.end as u64) as i64);
+    if prng.happens(0.6) && list.open_transactions(list.end()).contains_key(&id) {
+        let producer = ProducerIdAndEpoch { id, epoch: 0 };
+        let aborts = prng.happens(0.5);
+        return TxnMarker { producer, aborts, coordinator_epoch: 0, raises_epoch: false }
+            .to_batch(now_ms);
+    }
+
+    let base_sequence = list.last_data_of(id).map_or(0, |batch| batch.last_sequence() + 1);
+    let mut builder = BatchBuilder::new(BatchOptions {
+        producer: PRODUCERS.contains(&id.0).then_some(Producer { id, epoch: 0, base_sequence }),
+        transactional: id.0 > PRODUCERS.start,
+        ..BatchOptions::default()
+    });
+
+    for _ in 0..prng.between(1..4) {
+        let mut value = vec![0; 1 + prng.index(200)];
+        prng.fill(&mut value);
+        builder.push(NewRecord {
+            timestamp_ms: now_ms + prng.between(0..5 * STEP_MS as u64) as i64,
+            key: Some(vec![prng.index(KEYS) as u8].into()),
+            value: prng.happens(0.8).then(|| value.into()),
+            headers: Vec::new(),
+        });
+    }
+    builder.build_batch()
+}
