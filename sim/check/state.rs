@@ -46,6 +46,7 @@ mod compacted_logs;
 mod compaction_progress;
 mod contents;
 mod damaged_replicas;
+mod deleted_records;
 mod epochs;
 mod expected_producers;
 mod expired_fetches;
@@ -500,7 +501,7 @@ impl State {
                     self.check_acknowledged(log, *end)?;
                 }
             }
-            Event::RecordsDeleted { start, .. } => replica.on_records_deleted(*start)?,
+            Event::RecordsDeleted { start, .. } => self.check_deletion(log, *start)?,
             Event::Fetched { from, .. } | Event::FetchExpired { from, .. }
                 if *from >= replica.start =>
             {

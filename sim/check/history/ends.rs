@@ -99,6 +99,7 @@ impl EndChecker<'_> {
 
     /// A leader names no lower start than before, and serves nothing below it. The next one may still have what
     /// this one deleted: each broker applies retention by itself, and hears of DeleteRecords with its next fetch.
+    /// `state/deleted_records` holds the live replicas to a DeleteRecords that was answered.
     fn check_start_never_falls(&mut self) -> Result<(), Violation> {
         let may_be_cut_off = self.rules.excuses.contains(&Excuse::CutOff);
         let mut terms: BTreeMap<u64, Highest> = BTreeMap::new();

@@ -253,7 +253,7 @@ impl Replica {
     pub fn on_records_deleted(&mut self, start: Offset) -> Verdict {
         if start > self.start {
             let evidence = format!(
-                "{} tells that records below {start} are gone, and begins at {}",
+                "a client is told that records below {start} are gone, and {} begins at {}",
                 self.log, self.start
             );
             return broken(RetentionFollowsRules, evidence);

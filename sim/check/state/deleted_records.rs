@@ -1,0 +1,31 @@
+//! An answered DeleteRecords holds on each replica that was live, so it also outlasts a failover
+//! to one of them (`RetentionFollowsRules`).
+
+use ottla::types::Offset;
+
+use super::{Log, State, Verdict};
+use crate::world::node_of;
+
+impl State {
+    /// The `leader` tells a client that the records below `start` are gone.
+    pub(super) fn check_deletion(&mut self, leader: Log, start: Offset) -> Verdict {
+        self.log_state(leader).replica.on_records_deleted(start)?;
+
+        // A leader with old metadata may not know yet that a replica is live.
+        if self.metadata.published(leader.node) < self.metadata.end() {
+            return Ok(());
+        }
+
+        let image = self.metadata.image().clone();
+        let Some(partition) = image.partition(leader.topic, leader.partition) else {
+            return Ok(());
+        };
+        for &id in partition.replicas.iter().filter(|id| image.active_epoch(**id).is_some()) {
+            // A replica whose disk was replaced has nothing to bring back.
+            if let Some(follower) = self.logs.get_mut(&Log { node: node_of(id), ..leader }) {
+                follower.replica.on_records_deleted(start)?;
+            }
+        }
+        Ok(())
+    }
+}
