@@ -54,7 +54,8 @@ impl Plan {
     pub(super) fn draw_consumer_members(&mut self, streams: &dyn Fn(u64) -> Prng) {
         let prng = &mut streams(0);
         let is_damaged = self.may_destroy_last_copy();
-        if !is_damaged && prng.happens(0.4) {
+        let has_room = !self.is_small || !self.members.is_empty();
+        if !is_damaged && has_room && prng.happens(0.4) {
             self.add_consumer_members(1..6, prng, streams);
         }
     }

@@ -28,6 +28,7 @@ mod no_budget;
 mod overtaken_reads;
 mod partitions;
 mod script;
+mod small;
 pub mod stories;
 mod tenants;
 mod transactors;
@@ -123,6 +124,14 @@ impl Plan {
 
     /// Of so many nodes, if that is given, and with at least these features.
     pub fn draw_with(seed: u64, lasts_ms: u64, nodes: Option<usize>, with: &[Feature]) -> Plan {
+        if nodes.is_none() && with.is_empty() && Plan::is_small_world(seed, lasts_ms) {
+            return Plan::draw_small_world(seed, lasts_ms);
+        }
+        Plan::draw_large(seed, lasts_ms, nodes, with)
+    }
+
+    /// As `draw_with`, but never a small world.
+    pub fn draw_large(seed: u64, lasts_ms: u64, nodes: Option<usize>, with: &[Feature]) -> Plan {
         let stream = |number| Prng::stream(seed, Subsystem::Plan, number, 0);
         let size = *stream(12).pick(&SIZES);
         let is_short = lasts_ms <= SHORT_RUN_MS_MAX;
@@ -206,6 +215,7 @@ impl Plan {
             self.draw_disk_health(&mut stream(140));
             self.draw_sick_node(&mut stream(141));
         }
+        faults::add_lateness(&mut stream(242), &mut self);
         self.draw_features(stream);
         self
     }
@@ -261,6 +271,7 @@ impl Plan {
             seed,
             lasts_ms,
             wanted: BTreeSet::new(),
+            is_small: false,
             nodes: [first].into_iter().chain(others).collect(),
             options,
             has_default_safeguards: false,

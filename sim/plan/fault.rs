@@ -94,6 +94,16 @@ pub enum Fault {
         node: usize,
         ms: u64,
     },
+    /// Some kinds of tasks now and then run late, while the others go on.
+    LateTasks {
+        node: usize,
+        ms: u64,
+    },
+    /// Some requests that the node receives meanwhile arrive again, up to 10 s later.
+    Echo {
+        node: usize,
+        ms: u64,
+    },
     DiskSlow {
         node: usize,
         slowness: u32,
@@ -325,7 +335,9 @@ impl Fault {
                 Lasting::CorruptBatches => Class::Damage,
             },
             Fault::Stop { .. } => Class::Stop,
-            Fault::Pause { .. } | Fault::ThreadsStall { .. } => Class::Pause,
+            Fault::Pause { .. } | Fault::ThreadsStall { .. } | Fault::LateTasks { .. } => {
+                Class::Pause
+            }
             Fault::DiskStall { .. } | Fault::SegmentsStall { .. } | Fault::DiskSlow { .. } => {
                 Class::SlowDisk
             }
@@ -340,6 +352,7 @@ impl Fault {
             Fault::Reset { .. }
             | Fault::Hold { .. }
             | Fault::Sever { .. }
+            | Fault::Echo { .. }
             | Fault::Forget { .. } => Class::Connections,
             Fault::Cut { .. } | Fault::ConnectsHang { .. } => Class::Partition,
             Fault::SlowLink { .. } => Class::SlowLinks,
@@ -365,6 +378,8 @@ impl Fault {
             | Fault::DiskStall { ms, .. }
             | Fault::SegmentsStall { ms, .. }
             | Fault::ThreadsStall { ms, .. }
+            | Fault::LateTasks { ms, .. }
+            | Fault::Echo { ms, .. }
             | Fault::DiskSlow { ms, .. }
             | Fault::DiskFull { ms, .. }
             | Fault::FewFiles { ms, .. }
@@ -405,6 +420,8 @@ impl Fault {
             | Fault::DiskStall { node, .. }
             | Fault::SegmentsStall { node, .. }
             | Fault::ThreadsStall { node, .. }
+            | Fault::LateTasks { node, .. }
+            | Fault::Echo { node, .. }
             | Fault::DiskSlow { node, .. }
             | Fault::DiskError { node, .. }
             | Fault::DiskFull { node, .. }
@@ -481,11 +498,13 @@ impl Class {
             Class::Crash => "kill -9, also during recovery and in loops: the page cache stays",
             Class::PowerLoss => "unsynced sectors and names are kept, lost, torn or noise",
             Class::Stop => "SIGTERM, perhaps with the power off before the next start",
-            Class::Pause => "the process stands still for up to a minute, its kernel does not",
+            Class::Pause => "the process stands still for up to a minute, or some tasks run late",
             Class::SlowDisk => "syncs and reads stall for seconds or take up to 100 times as long",
             Class::DiskErrors => "a write, read, open, rename, removal or sync fails",
             Class::Shortage => "no space, no files to make or to open, for up to ten minutes",
-            Class::Connections => "resets, ends within a frame, half-open peers, late bytes",
+            Class::Connections => {
+                "resets, ends within a frame, half-open peers, late bytes, echoes"
+            }
             Class::Partition => "links are cut one way, both ways or in turn; connects hang",
             Class::SlowLinks => "a link has seconds of latency and a trickle of bandwidth",
             Class::Addresses => "an address refuses or leads to another node; a broker has a twin",

@@ -56,7 +56,7 @@ impl Plan {
 
     /// Decides whether the plan gets a feature that this share of all plans has.
     pub(super) fn draws(&self, feature: Feature, share: f64, prng: &mut Prng) -> bool {
-        prng.happens(share) || self.wanted.contains(&feature)
+        (prng.happens(share) && !self.is_small) || self.wanted.contains(&feature)
     }
 }
 
@@ -65,8 +65,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_feature_meets_faults_in_a_fifth_of_the_seeds_and_each_pair_in_a_twentieth() {
-        let plans: Vec<Plan> = (0..1500).map(|seed| Plan::draw_any(seed, 20_000)).collect();
+    fn each_feature_meets_faults_in_a_fifth_of_the_large_plans_and_each_pair_in_a_twentieth() {
+        let plans: Vec<Plan> =
+            (0..1500).map(|seed| Plan::draw_large(seed, 20_000, None, &[])).collect();
         for &one in Feature::all() {
             for &other in Feature::all() {
                 let met = plans.iter().filter(|plan| plan.meet(one, other)).count();

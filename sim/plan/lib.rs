@@ -36,6 +36,7 @@ use crate::world::{Hardware, Kill};
 
 pub mod bounds;
 pub mod clients;
+pub mod commands;
 pub mod consumer_members;
 mod convert;
 pub mod draw;
@@ -72,6 +73,9 @@ pub struct Plan {
     /// The features that were not left to chance when it was drawn. A run does not read this.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub wanted: BTreeSet<features::Feature>,
+    /// It was drawn as a small world, which has only the wanted features.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_small: bool,
     /// In the order of their host numbers; clients come behind them.
     pub nodes: Vec<NodePlan>,
     /// What all nodes are told, by Kafka's names. A node's own options come on top.
@@ -243,6 +247,8 @@ pub enum Move {
     Elect,
     /// The leader's replica, to the other log directory or back.
     ToDirectory { second: bool },
+    /// Of all partitions. The command is interrupted if it takes longer.
+    ByCommand { command: commands::Command, within_ms: u64 },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -71,9 +71,11 @@ pub struct RestorePlan {
 
 impl Plan {
     pub(super) fn draw_store(&mut self, prng: &mut Prng) {
-        let is_wanted =
-            self.wanted.contains(&Feature::Tiers) || self.wanted.contains(&Feature::Backup);
-        if !self.may_destroy_last_copy() && (prng.happens(WITH_STORE) || is_wanted) {
+        if self.may_destroy_last_copy() {
+            return;
+        }
+
+        if self.draws(Feature::Tiers, WITH_STORE, prng) || self.wanted.contains(&Feature::Backup) {
             self.add_store(prng);
         }
     }

@@ -125,6 +125,10 @@ impl Harness for SimHarness {
         self.checker.published(node)
     }
 
+    fn committed_image(&self) -> Arc<MetadataImage> {
+        self.checker.image()
+    }
+
     fn access_images(&self, since: Offset) -> Vec<Arc<MetadataImage>> {
         self.checker.access_images(since)
     }

@@ -30,6 +30,7 @@ use crate::triggers::Window;
 use crate::world::{Kill, World};
 
 mod addresses;
+pub mod echo;
 mod files;
 mod rollback;
 
@@ -59,6 +60,7 @@ struct Progress {
     healed: bool,
     /// The nodes that had the roles.
     numberings: BTreeMap<Roles, Vec<usize>>,
+    echoing: BTreeMap<usize, echo::Echoing>,
 }
 
 impl Nemesis {
@@ -171,6 +173,10 @@ impl Nemesis {
                 world.pause(node);
                 self.run_after(ms, move |world| world.resume(node));
             }
+            Fault::LateTasks { node, ms } => {
+                let until = world.now() + Duration::from_millis(ms);
+                world.lateness(node).begin(until, planned.prng(self.plan.seed));
+            }
             Fault::WallJump { node, by_ms } => world.clock(node).jump_wall(by_ms),
             Fault::Drift { node, ppm } => world.clock(node).set_drift(ppm),
             _ => {}
@@ -253,6 +259,7 @@ impl Nemesis {
             Fault::Sever { host, after_bytes } => {
                 network.cut_one(host, after_bytes as usize, &mut prng);
             }
+            Fault::Echo { node, ms } => self.begin_echoes(node, ms, prng),
             Fault::Forget { host } => network.forget_one(host, &mut prng),
             Fault::Cut { from, to, port, ms } => trouble(from, to, LinkFault::Cut { port }, ms),
             Fault::ConnectsHang { from, to, ms } => trouble(from, to, LinkFault::ConnectsHang, ms),
@@ -437,6 +444,7 @@ impl Nemesis {
             if core.contains(&node) {
                 disk.heal(planned.latency.clone(), planned.hardware.disk_bytes);
                 self.world.stall_threads(node, Duration::ZERO);
+                self.world.lateness(node).end();
                 self.world.resume(node);
                 self.world.start(node);
             }

@@ -99,6 +99,9 @@ impl Report {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Report {
     pub seed: u64,
+    /// The plan is a small world.
+    #[serde(default)]
+    pub is_small: bool,
     pub hash: u64,
     pub events: u64,
     pub simulated_ms: u64,
@@ -211,6 +214,7 @@ fn run_on_this_thread(plan: Plan, kept_max: usize, until: Option<Duration>) -> R
     }
     let report = Report {
         seed,
+        is_small: plan.is_small,
         hash: world.trace.hash(),
         events: world.trace.events(),
         simulated_ms: world.scheduler.now().as_millis() as u64,
@@ -245,7 +249,6 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     *remains.workload.lock().unwrap() = Some(workload.clone());
     remains.last_copy.get_or_init(|| last_copy.clone());
     let backup = restore::watch_store(&world, &plan, &checker);
-    start_nodes(&world, &plan, &observers);
 
     let nemesis = Nemesis::new(
         world.clone(),
@@ -255,6 +258,7 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
         checker.clone(),
     );
     *remains.nemesis.lock().unwrap() = Some(nemesis.clone());
+    start_nodes(&world, &plan, &observers, &nemesis);
     nemesis.run().await;
     if plan.has_no_budget {
         return no_budget::finish(&world, &nemesis, &observers).await;
@@ -511,9 +515,9 @@ fn lose_synced_records(world: &World, node: usize, topic: &str) {
 }
 
 /// Brokers, producers, reader, in the order of their host numbers.
-fn start_nodes(world: &World, plan: &Arc<Plan>, observers: &Observers) {
+fn start_nodes(world: &World, plan: &Arc<Plan>, observers: &Observers, nemesis: &Nemesis) {
     let Observers { workload, last_copy, operator, .. } = observers;
-    let traffic = Traffic::reporting_to(last_copy.clone());
+    let traffic = Traffic::reporting_to(last_copy.clone(), nemesis.clone());
     for (index, planned) in plan.nodes.iter().enumerate() {
         let (given, disk) = (plan.clone(), Arc::new(OnceLock::<NodeDisk>::new()));
         let (own_disk, operator) = (disk.clone(), operator.clone());

@@ -1,7 +1,9 @@
 //! Watches the connections that nodes accept, of clients and of other nodes. It has every response checked,
-//! and opens the windows in which a node has received a change, or a retry of one.
+//! and opens the windows in which a node has received a change, or a retry of one. It also shows each
+//! request to the nemesis, which may echo it.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ottla::api::table::Api;
@@ -12,6 +14,8 @@ use crate::check::error_codes;
 use crate::check::last_copy::LastCopyChecker;
 use crate::fields::tap::next_frame;
 use crate::invariants::{Invariant, Violation};
+use crate::nemesis::Nemesis;
+use crate::nemesis::echo::{Condition, Echo};
 use crate::net::{SharedWatcher, Watcher, Watchers};
 use crate::triggers::{Triggers, Window};
 
@@ -51,6 +55,7 @@ const CLIENT_ID_AT: usize = 12;
 pub struct Traffic {
     changes: Arc<Mutex<Changes>>,
     last_copy: Option<Arc<LastCopyChecker>>,
+    nemesis: Option<Nemesis>,
 }
 
 #[derive(Default)]
@@ -68,6 +73,8 @@ struct WatchedConnection {
     /// Of its node.
     triggers: Triggers,
     id: u64,
+    /// Where its requests may be echoed. `None` for the connection of an echo.
+    echo_to: Option<SocketAddr>,
     /// Each up to the end of a frame.
     read: Vec<u8>,
     written: Vec<u8>,
@@ -80,18 +87,23 @@ struct Request {
     version: i16,
     correlation: [u8; 4],
     change: Option<Change>,
+    /// It is sent if the response has no error.
+    echo: Option<Echo>,
 }
 
 impl Traffic {
     /// The checker learns from the requests which records the clients have given up.
-    pub fn reporting_to(last_copy: Arc<LastCopyChecker>) -> Traffic {
-        Traffic { last_copy: Some(last_copy), ..Traffic::default() }
+    pub fn reporting_to(last_copy: Arc<LastCopyChecker>, nemesis: Nemesis) -> Traffic {
+        Traffic { last_copy: Some(last_copy), nemesis: Some(nemesis), ..Traffic::default() }
     }
 
     /// For the node that has these triggers.
     pub fn watchers(&self, triggers: Triggers) -> Watchers {
         let traffic = self.clone();
-        Arc::new(move || -> SharedWatcher { Arc::new(Mutex::new(traffic.on_accepted(&triggers))) })
+        Arc::new(move |socket| -> SharedWatcher {
+            let echo_to = Some(socket.local()).filter(|local| local.ip() != socket.peer().ip());
+            Arc::new(Mutex::new(WatchedConnection { echo_to, ..traffic.on_accepted(&triggers) }))
+        })
     }
 
     fn on_accepted(&self, triggers: &Triggers) -> WatchedConnection {
@@ -99,7 +111,15 @@ impl Traffic {
         changes.connections += 1;
         let (traffic, triggers) = (self.clone(), triggers.clone());
         let (read, written, requests) = Default::default();
-        WatchedConnection { traffic, triggers, id: changes.connections, read, written, requests }
+        WatchedConnection {
+            traffic,
+            triggers,
+            id: changes.connections,
+            echo_to: None,
+            read,
+            written,
+            requests,
+        }
     }
 
     fn changes(&self) -> MutexGuard<'_, Changes> {
@@ -111,12 +131,16 @@ impl Watcher for WatchedConnection {
     fn on_read(&mut self, data: &[u8]) {
         self.read.extend_from_slice(data);
         while let Some(frame) = next_frame(&mut self.read) {
-            let Some(request) = parse(&frame) else { continue };
+            let Some(mut request) = parse(&frame) else { continue };
             if let Some(last_copy) = &self.traffic.last_copy {
                 last_copy.on_request(&frame[4..]);
             }
             if let Some(change) = request.change {
                 self.on_change(change);
+            }
+            if let Some((nemesis, to)) = self.traffic.nemesis.as_ref().zip(self.echo_to) {
+                request.echo = nemesis.draw_echo(to, request.api, &frame);
+                self.send(request.echo.take_if(|echo| echo.condition == Condition::Always));
             }
             self.requests.push_back(request);
         }
@@ -140,6 +164,12 @@ impl WatchedConnection {
         self.triggers.fire(if is_retry { Window::Retry } else { Window::Change });
     }
 
+    fn send(&self, echo: Option<Echo>) {
+        if let Some((nemesis, echo)) = self.traffic.nemesis.as_ref().zip(echo) {
+            nemesis.send_later(echo);
+        }
+    }
+
     fn check_written(&mut self, data: &[u8]) -> Result<(), Violation> {
         self.written.extend_from_slice(data);
         while let Some(frame) = next_frame(&mut self.written) {
@@ -150,14 +180,19 @@ impl WatchedConnection {
 
     fn on_response(&mut self, frame: &[u8]) -> Result<(), Violation> {
         let mut unreadable = None;
-        while let Some(Request { api, version, correlation, change }) = self.requests.pop_front() {
+        while let Some(Request { api, version, correlation, change, echo }) =
+            self.requests.pop_front()
+        {
             let Some(response) = frame[4..].strip_prefix(&correlation) else { continue };
             let Some(checked) = error_codes::check(api, version, response) else {
                 unreadable =
                     Some(format!("the response to {api} version {version} cannot be read"));
                 continue;
             };
-            if let (true, Some(change)) = (checked?, change) {
+            let has_error = checked?;
+            if !has_error {
+                self.send(echo);
+            } else if let Some(change) = change {
                 self.traffic.changes().received.insert(change, None);
             }
             return Ok(());
@@ -172,7 +207,7 @@ fn parse(frame: &[u8]) -> Option<Request> {
     let [_, _, _, _, api_high, api_low, high, low, correlation @ ..] = *header;
     let api = Api::find(i16::from_be_bytes([api_high, api_low]))?.key;
     let change = CHANGES.contains(&api).then(|| (api, crc(0, rest)));
-    Some(Request { api, version: i16::from_be_bytes([high, low]), correlation, change })
+    Some(Request { api, version: i16::from_be_bytes([high, low]), correlation, change, echo: None })
 }
 
 #[cfg(test)]

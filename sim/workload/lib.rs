@@ -303,6 +303,9 @@ pub trait Harness: Send + Sync {
     fn published(&self, _node: usize) -> Offset {
         Offset(0)
     }
+    fn committed_image(&self) -> Arc<MetadataImage> {
+        Arc::default()
+    }
     /// The committed image at `since`, and each later one with other ACLs or credentials.
     fn access_images(&self, _since: Offset) -> Vec<Arc<MetadataImage>> {
         vec![]

@@ -26,6 +26,8 @@ use super::{Role, Workload};
 use crate::invariants::Invariant::DescriptionsMatchCluster;
 use crate::plan::{DATA_DIR, Move, PlannedMove, SECOND_DIR};
 
+mod commands;
+
 const TIMEOUT_MS: i32 = 5000;
 /// A request that took this long may have been forwarded twice, and the first copy may still arrive.
 const REPEATED_AFTER: Duration = Duration::from_millis(500);
@@ -84,6 +86,9 @@ impl<E: Env> Mover<'_, E> {
             Move::Cancel => {
                 let result = self.reassign(&topic, planned.partition, None).await;
                 self.workload.note(self.name, format!("{topic} stays: {result:?}"));
+            }
+            Move::ByCommand { command, within_ms } => {
+                self.command(clock, command, Duration::from_millis(*within_ms)).await;
             }
             Move::Elect => self.elect().await?,
             Move::ToDirectory { second } => {

@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 
 use crate::clock::SimClock;
 use crate::disk::SimDisk;
+use crate::lateness::Lateness;
 use crate::net::SimNet;
 use crate::prng::Prng;
 use crate::scheduler::Scheduler;
@@ -55,6 +56,7 @@ pub struct Process {
     pub prng: Mutex<Prng>,
     pub tasks: Tasks,
     pub threads_stalled_until: Arc<Mutex<Duration>>,
+    pub lateness: Lateness,
     /// Whether the process has said that it serves.
     pub serving: Arc<AtomicBool>,
     pub on_probe: Box<dyn Fn(probe::Event) + Send + Sync>,
@@ -189,6 +191,7 @@ impl Env for SimEnv {
     ) -> SimTask {
         // Each wrapper around a future would double its size.
         let (counted, task) = (self.process.tasks.begin(name), Box::pin(task));
+        let task = Box::pin(self.process.lateness.applied_to(self.scheduler(), name, task));
         let task = self.process.disk.clone().run_writer(task);
         let task = async move {
             task.await;

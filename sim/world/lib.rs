@@ -17,6 +17,7 @@ pub mod disk;
 pub mod env;
 pub mod fields;
 pub mod history;
+pub mod lateness;
 pub mod net;
 pub mod prng;
 pub mod scheduler;

@@ -50,7 +50,7 @@ pub trait Watcher: Send {
 
 pub type SharedWatcher = Arc<Mutex<dyn Watcher>>;
 /// Makes the watcher of one connection.
-pub type Watchers = Arc<dyn Fn() -> SharedWatcher + Send + Sync>;
+pub type Watchers = Arc<dyn Fn(&Socket) -> SharedWatcher + Send + Sync>;
 
 /// The network as one process sees it.
 #[derive(Clone)]
@@ -140,7 +140,7 @@ impl Listener for SimListener {
     async fn accept(&self) -> io::Result<SimConn> {
         let accepted = |cx: &mut Context<'_>| self.network.poll_accept(self.id, cx);
         let socket = std::future::poll_fn(accepted).await?;
-        let watcher = self.watchers.as_ref().map(|new| new());
+        let watcher = self.watchers.as_ref().map(|new| new(&socket));
         Ok(SimConn { socket, tap: None, watcher })
     }
 }

@@ -25,6 +25,7 @@ use crate::clock::NodeClock;
 use crate::disk::NodeDisk;
 use crate::disk::power_loss::SurvivingWrites;
 use crate::env::{Process, SimEnv, Tasks};
+use crate::lateness::Lateness;
 use crate::net::network::Network;
 use crate::net::{SimNet, Watchers};
 use crate::prng::{Prng, Subsystem};
@@ -84,6 +85,7 @@ struct Node {
     stop: Option<oneshot::Sender<()>>,
     tasks: Tasks,
     threads_stalled_until: Arc<Mutex<Duration>>,
+    lateness: Lateness,
     exits: Vec<Result<(), String>>,
 }
 
@@ -195,6 +197,7 @@ impl World {
             stop: None,
             tasks: Tasks::default(),
             threads_stalled_until: Arc::default(),
+            lateness: Lateness::default(),
             exits: vec![],
         });
         index
@@ -234,6 +237,7 @@ impl World {
             handle: host.clone(),
             tasks: state.tasks.clone(),
             threads_stalled_until: state.threads_stalled_until.clone(),
+            lateness: state.lateness.clone(),
             stop_requested: Mutex::new(Some(stop_asked)),
             prng: Mutex::new(prng(Subsystem::Process)),
             serving: state.serving.clone(),
@@ -314,9 +318,14 @@ impl World {
         self.nodes()[node].frozen = frozen;
     }
 
-    /// When the process was started, or went on after a pause.
+    /// When the process was started, went on after a pause, or ran a task late.
     pub fn running_since(&self, node: usize) -> Duration {
-        self.nodes()[node].runs_since
+        let state = &self.nodes()[node];
+        state.runs_since.max(state.lateness.punctual_since())
+    }
+
+    pub fn lateness(&self, node: usize) -> Lateness {
+        self.nodes()[node].lateness.clone()
     }
 
     pub fn is_running(&self, node: usize) -> bool {

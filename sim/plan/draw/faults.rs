@@ -44,10 +44,12 @@ const AT_MILESTONE: f64 = 0.25;
 /// How many faults of a class may be drawn as one: a crash loop, a swizzle.
 const TOGETHER_MAX: u64 = 5;
 
+/// The classes that any plan may have.
+fn swarm() -> impl Iterator<Item = Class> {
+    Class::ALL.into_iter().filter(|class| !matches!(class, Class::Damage | Class::Addresses))
+}
+
 pub fn draw(prng: &mut Prng, plan: &Plan) -> Vec<PlannedFault> {
-    let swarm = || {
-        Class::ALL.into_iter().filter(|class| !matches!(class, Class::Damage | Class::Addresses))
-    };
     let mut classes: Vec<Class> = if prng.happens(NO_FAULTS) && plan.wanted.is_empty() {
         vec![]
     } else if prng.happens(SINGLE_CLASS) {
@@ -85,6 +87,76 @@ pub fn draw(prng: &mut Prng, plan: &Plan) -> Vec<PlannedFault> {
         planned.id = id;
     }
     faults
+}
+
+/// Adds the faults of a small world. Most of them cause a failover, and a kill may follow at some
+/// step of that.
+pub fn add_every_second(prng: &mut Prng, plan: &mut Plan) {
+    const FIRST_AT_MS: u64 = 1500;
+    const PAUSE_MS: Range<u64> = 1..2400;
+    const LASTS_MS: Range<u64> = 500..2500;
+    const FAILOVERS: [Class; 5] =
+        [Class::Crash, Class::PowerLoss, Class::Stop, Class::Pause, Class::Partition];
+    const STEPS: [Window; 6] = [
+        Window::RareStep,
+        Window::RareStep,
+        Window::After(Milestone::ReplicaTruncated),
+        Window::After(Milestone::LeaderChanged),
+        Window::After(Milestone::IsrGrown),
+        Window::After(Milestone::ControllerElected),
+    ];
+
+    let mut classes: Vec<Class> = swarm().filter(|_| prng.happens(0.2)).collect();
+    classes.extend((0..3).map(|_| *prng.pick(&FAILOVERS)));
+
+    let mut drawn = FaultDraw { plan, faults: vec![] };
+    let mut at_ms = FIRST_AT_MS;
+    while at_ms < plan.lasts_ms {
+        let first = drawn.faults.len();
+        let class = *prng.pick(&classes);
+        drawn.add(prng, class, at_ms);
+
+        if prng.happens(0.25) {
+            let node = prng.index(plan.nodes.len());
+            let class = *prng.pick(&[Class::Crash, Class::PowerLoss]);
+            let step = *prng.pick(&STEPS);
+            drawn.push(at_ms, Some(trigger_in(prng, step)), kills(prng, class, node));
+        }
+
+        let lasts_ms_max = prng.between(LASTS_MS);
+        for lasts_ms in drawn.faults[first..].iter_mut().filter_map(|new| new.fault.lasts_ms()) {
+            *lasts_ms = lasts_ms_max.min(*lasts_ms);
+        }
+        at_ms += prng.between(PAUSE_MS);
+    }
+
+    let mut added = drawn.faults;
+    added.retain(|planned| planned.at_ms < plan.lasts_ms);
+    add(plan, added);
+}
+
+/// Adds late tasks and late requests to some plans, from the first of their other faults on.
+pub fn add_lateness(prng: &mut Prng, plan: &mut Plan) {
+    const SHARE: f64 = 0.4;
+    /// Each fault strikes other kinds of tasks, and counts the requests anew.
+    const LASTS_MS: u64 = 10_000;
+
+    // A lasting fault ends all others, and its plan may have none before it.
+    let is_lasting = |planned: &&PlannedFault| matches!(planned.fault, Fault::Lasting { .. });
+    let end_ms = plan.faults.iter().find(is_lasting).map_or(plan.lasts_ms, |last| last.at_ms);
+    let Some(first) = plan.faults.first().filter(|_| !plan.keeps_brokers_healthy()) else { return };
+
+    let kinds: [fn(usize, u64) -> Fault; 2] =
+        [|node, ms| Fault::LateTasks { node, ms }, |node, ms| Fault::Echo { node, ms }];
+    let mut drawn = FaultDraw { plan, faults: vec![] };
+    for kind in kinds.into_iter().filter(|_| prng.happens(SHARE)) {
+        for at_ms in (first.at_ms..end_ms).step_by(LASTS_MS as usize) {
+            (0..plan.nodes.len()).for_each(|node| drawn.push(at_ms, None, kind(node, LASTS_MS)));
+        }
+    }
+
+    let added = drawn.faults;
+    add(plan, added);
 }
 
 /// Adds short faults that wait for rare steps of the disks. They wait in line, so the second of a pair often meets

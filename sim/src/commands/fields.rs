@@ -126,7 +126,7 @@ pub fn run(arguments: &Arguments) -> i32 {
 
 fn one(arguments: &Arguments, seed: u64, watch: Watch) -> Report {
     let watch = Some(watch);
-    let plan = Plan { watch, ..Plan::draw_any(seed, arguments.time * 1000) };
+    let plan = Plan { watch, ..Plan::draw_large(seed, arguments.time * 1000, None, &[]) };
     process::run(&plan, None, process::limit_of(&plan))
 }
 

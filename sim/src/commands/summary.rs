@@ -18,7 +18,7 @@ use crate::run::Report;
 use crate::triggers::Milestone;
 use ottla::types::cold::ColdCollect;
 
-/// Fewer seeds may well leave something out.
+/// Fewer seeds may well leave something out. Small worlds do not count: they lack most clients.
 const SEEDS_THAT_REACH_ALL: usize = 300;
 /// Some branches of long work are taken only by a part of the plans that aim at them.
 const SEEDS_THAT_TAKE_ALL_BRANCHES: usize = 50 * INTERRUPTED_EVERY as usize;
@@ -114,7 +114,8 @@ fn run<'a>(report: &'a Report, arguments: &Arguments) -> Run<'a> {
 /// seems. A run that failed came to nothing more, so that a batch is judged when all are sound.
 pub fn never_reached(reports: &[Report], mix: Mix) -> Vec<String> {
     let is_sound = reports.iter().all(|report| !report.is_bad());
-    if reports.len() < SEEDS_THAT_REACH_ALL || !is_sound || mix == Mix::WithoutBudget {
+    let large_plans = reports.iter().filter(|report| !report.is_small).count();
+    if large_plans < SEEDS_THAT_REACH_ALL || !is_sound || mix == Mix::WithoutBudget {
         return vec![];
     }
     // A batch of single nodes has no faults of addresses.
@@ -129,7 +130,7 @@ pub fn never_reached(reports: &[Report], mix: Mix) -> Vec<String> {
         }
     }
     let branches = bounds::coverage(&BTreeMap::new());
-    let needs_branches = mix == Mix::Whole && reports.len() >= SEEDS_THAT_TAKE_ALL_BRANCHES;
+    let needs_branches = mix == Mix::Whole && large_plans >= SEEDS_THAT_TAKE_ALL_BRANCHES;
     let is_due = |name| needs_branches || !branches.contains_key(name);
     let missed = reached.iter().filter(|(name, count)| **count == 0 && is_due(*name));
     missed.map(|(name, _)| name.clone()).collect()
@@ -177,11 +178,14 @@ pub fn spending(reports: &[Report], arguments: &Arguments) -> String {
     }
 
     let cpu_ms = reports.iter().map(|report| report.cpu_ms).sum::<u64>().max(1);
+    let small = reports.iter().filter(|report| report.is_small);
+    let small_cpu_ms: u64 = small.map(|report| report.cpu_ms).sum();
     format!(
-        "{text}\n{:.1} simulated seconds under faults for each of {} CPU seconds; seeds of drills took {} %",
+        "{text}\n{:.1} simulated seconds under faults for each of {} CPU seconds; seeds of drills took {} %, and small worlds {} %",
         faults_ms as f64 / cpu_ms as f64,
         cpu_ms / 1000,
-        100 * drills_cpu_ms / cpu_ms
+        100 * drills_cpu_ms / cpu_ms,
+        100 * small_cpu_ms / cpu_ms
     )
 }
 

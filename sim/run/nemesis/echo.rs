@@ -1,0 +1,171 @@
+//! Sends a node a second copy of requests that it has received, later and on a new connection.
+//!
+//! A real node meets this when a request is delayed, and its sender has retried it and gone on. Every
+//! API is echoed unless `condition` says why the protocol cannot bear that.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ottla::env::net::{Conn, Net};
+use ottla::protocol::api::ApiKey;
+use ottla::protocol::frame::RequestFrame;
+use ottla::protocol::messages::produce_request::ProduceRequest;
+use ottla::protocol::messages::write_txn_markers_request::WriteTxnMarkersRequest;
+use ottla::protocol::records::batch::Batch;
+use ottla::protocol::wire::Records;
+use tokio::io::AsyncWriteExt;
+
+use super::Nemesis;
+use crate::net::{SimNet, host_of};
+use crate::prng::Prng;
+use crate::world::World;
+
+/// So many requests of each API are echoed, and ever fewer of the later ones. Otherwise nearly all
+/// echoes would be fetches.
+const CERTAIN_ECHOES: f64 = 5.0;
+
+/// The node may give a request up when its connection closes.
+const CONNECTION_LIFE: Duration = Duration::from_millis(500);
+
+/// The first version of EndTxn that belongs to transaction version 2.
+const END_TXN_WITH_OWN_EPOCH: i16 = 5;
+
+/// A fault that is under way on one node.
+pub(super) struct Echoing {
+    until: Duration,
+    prng: Prng,
+    received: BTreeMap<ApiKey, u32>,
+}
+
+pub struct Echo {
+    pub condition: Condition,
+    node: usize,
+    to: SocketAddr,
+    api: ApiKey,
+    frame: Bytes,
+    after_ms: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Condition {
+    Always,
+    /// The client takes an error for final, because it knows of no other copy.
+    AfterSuccess,
+}
+
+impl Nemesis {
+    pub(super) fn begin_echoes(&self, node: usize, ms: u64, prng: Prng) {
+        let until = self.world.now() + Duration::from_millis(ms);
+        let echoing = Echoing { until, prng, received: BTreeMap::new() };
+        self.progress.lock().unwrap().echoing.insert(node, echoing);
+    }
+
+    /// To be called for each request that has arrived at the address `to`.
+    pub fn draw_echo(&self, to: SocketAddr, api: ApiKey, frame: &[u8]) -> Option<Echo> {
+        let node = host_of(to.ip(), 0)?;
+        let mut progress = self.progress.lock().unwrap();
+        let fault =
+            progress.echoing.get_mut(&node).filter(|fault| self.world.now() < fault.until)?;
+
+        let received = fault.received.entry(api).or_default();
+        *received += 1;
+        if !fault.prng.happens(CERTAIN_ECHOES / f64::from(*received)) {
+            return None;
+        }
+
+        let frame = Bytes::copy_from_slice(frame);
+        let condition = condition(RequestFrame::decode(frame.slice(4..)).ok()?)?;
+        let after_ms_max = *fault.prng.pick(&[10, 1000, 3000, 10_000]);
+        let after_ms = fault.prng.between(0..after_ms_max);
+        Some(Echo { condition, node, to, api, frame, after_ms })
+    }
+
+    pub fn send_later(&self, echo: Echo) {
+        self.run_after(echo.after_ms, move |world| {
+            let Echo { api, after_ms, node, .. } = echo;
+            world
+                .record("nemesis", format!("node {node} gets its {api} again after {after_ms} ms"));
+
+            // Nobody waits for the result: the node may be down.
+            madsim::task::spawn(send(world.clone(), echo));
+        });
+    }
+}
+
+/// The echo comes from the node's own host, so it also arrives when its sender has died.
+async fn send(world: World, echo: Echo) -> io::Result<()> {
+    let connection = SimNet::new(&world.network, echo.node).connect(echo.to).await?;
+    let (_reader, mut writer) = connection.split();
+
+    writer.write_all(&echo.frame).await?;
+    world.sleep(CONNECTION_LIFE).await;
+    Ok(())
+}
+
+/// `None` if no broker could tell the echo from a new request.
+fn condition(request: RequestFrame) -> Option<Condition> {
+    match request.api {
+        ApiKey::Produce => is_idempotent(request.body().ok()?).then_some(Condition::AfterSuccess),
+
+        // Before transaction version 2, all transactions of a producer have the same epoch.
+        ApiKey::EndTxn => {
+            (request.version >= END_TXN_WITH_OWN_EPOCH).then_some(Condition::AfterSuccess)
+        }
+        ApiKey::WriteTxnMarkers => {
+            let WriteTxnMarkersRequest { markers, .. } = request.body().ok()?;
+            markers
+                .iter()
+                .all(|marker| marker.transaction_version >= 2)
+                .then_some(Condition::Always)
+        }
+        ApiKey::AddPartitionsToTxn | ApiKey::AddOffsetsToTxn => None,
+
+        // These begin or end the life of a producer, a member or a session.
+        ApiKey::InitProducerId
+        | ApiKey::JoinGroup
+        | ApiKey::LeaveGroup
+        | ApiKey::ConsumerGroupHeartbeat
+        | ApiKey::ShareGroupHeartbeat
+        | ApiKey::StreamsGroupHeartbeat
+        | ApiKey::ShareFetch
+        | ApiKey::ShareAcknowledge => None,
+
+        // These name no version of what they change, so the last one wins.
+        ApiKey::OffsetCommit
+        | ApiKey::TxnOffsetCommit
+        | ApiKey::OffsetDelete
+        | ApiKey::DeleteGroups
+        | ApiKey::AlterShareGroupOffsets
+        | ApiKey::DeleteShareGroupOffsets
+        | ApiKey::DeleteShareGroupState
+        | ApiKey::CreateTopics
+        | ApiKey::DeleteTopics
+        | ApiKey::CreatePartitions
+        | ApiKey::DeleteRecords
+        | ApiKey::AlterPartitionReassignments
+        | ApiKey::AlterConfigs
+        | ApiKey::IncrementalAlterConfigs
+        | ApiKey::CreateAcls
+        | ApiKey::DeleteAcls
+        | ApiKey::AlterClientQuotas
+        | ApiKey::AlterUserScramCredentials => None,
+
+        // A broker forwards such changes in an Envelope, to a controller or to the registry.
+        ApiKey::Envelope => None,
+
+        _ => Some(Condition::Always),
+    }
+}
+
+fn is_idempotent(request: ProduceRequest) -> bool {
+    let has_producer = |records: Records| {
+        let Records::Bytes(mut bytes) = records else { return false };
+        matches!(Batch::split(&mut bytes), Ok(Some(batch)) if batch.producer_id().is_some())
+    };
+    let mut partitions = request.topic_data.into_iter().flat_map(|topic| topic.partition_data);
+
+    request.acks == -1 && partitions.all(|partition| partition.records.is_some_and(has_producer))
+}
