@@ -15,8 +15,8 @@ pub struct Letters {
     counts: BTreeMap<String, usize>,
     /// The number of letters that do not show which outputs they stand for.
     unknown: usize,
-    /// Whether outputs have the id of their input, so that a letter stands for one id at most.
-    has_matched_ids: bool,
+    /// Whether there is any letter that the run without faults lacks.
+    has_new: bool,
 }
 
 /// The records that a letter may stand for.
@@ -37,7 +37,7 @@ impl Letters {
     /// The letters among `actual` that the run without faults lacks.
     pub fn beyond(setup: &Setup, baseline: &Baseline, actual: &[Output]) -> Letters {
         let has_matched_ids = !baseline.matched_ids.is_empty();
-        let mut letters = Letters { has_matched_ids, ..Letters::default() };
+        let mut letters = Letters::default();
         let Some(topic) = &setup.dead_letters else { return letters };
         let is_letter = |output: &&Output| output.topic == *topic;
         let mark = |letter: &Output| Mark::of(letter, &baseline.stable_part);
@@ -56,6 +56,7 @@ impl Letters {
                 true => usual_marks.contains(&mark(letter)),
                 false => unseen.extract_if(.., |usual| *usual == owner).next().is_some(),
             };
+            letters.has_new |= !is_usual;
             match owner {
                 _ if is_usual => {}
                 Some(id) if owners.output_ids.contains(&id) => {
@@ -73,9 +74,16 @@ impl Letters {
         self.counts.get(id).copied().unwrap_or(0)
     }
 
-    /// Whether the unknown letters could stand for the outputs of so many ids.
-    pub fn may_stand_for(&self, ids: usize) -> bool {
-        ids > 0 && self.unknown > 0 && (ids <= self.unknown || !self.has_matched_ids)
+    /// Whether the letters could stand for the outputs with these ids, which none of them names.
+    pub fn may_stand_for(&self, baseline: &Baseline, ids: &BTreeSet<&String>) -> bool {
+        if baseline.matched_ids.is_empty() {
+            return !ids.is_empty() && self.unknown > 0;
+        }
+
+        // An output with the id of its input needs a letter of its own. Any other output may belong
+        // to the input of any letter.
+        let matched = ids.iter().filter(|id| baseline.matched_ids.contains_key(**id)).count();
+        !ids.is_empty() && self.has_new && matched <= self.unknown
     }
 
     pub fn is_empty(&self) -> bool {

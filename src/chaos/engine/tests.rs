@@ -155,6 +155,18 @@ fn a_dead_letter_excuses_only_its_own_record() {
 }
 
 #[test]
+fn outputs_with_ids_of_their_own_may_belong_to_a_letter_that_names_another_output() {
+    let setup = setup(Promise::AtLeastOnce);
+    let usual = "k1=a line1=b k2=c";
+    let run = outcome("!k1=a k2=c");
+
+    assert_eq!(kind(&setup, usual, &run), None);
+    assert_eq!(verdict::doubt(&setup, &baseline(&setup, usual), &run), Some(Doubt::UnknownLetters));
+    assert_eq!(kind(&setup, usual, &outcome("!k1=a")), Some(Kind::Lost));
+    assert_eq!(kind(&setup, usual, &outcome("k1=a k2=c")), Some(Kind::Lost));
+}
+
+#[test]
 fn a_dead_letter_that_names_no_record_leaves_a_loss_undecided() {
     let setup = setup(Promise::AtLeastOnce);
     let is_undecided = |words| {

@@ -97,7 +97,7 @@ pub fn find(setup: &Setup, baseline: &Baseline, run: &Outcome) -> Option<Violati
     let has_begun_again = has_begun_again(setup, run);
 
     let mut found = differences(setup, baseline, &run.outputs, &letters);
-    if may_be_in_letters(&found, &letters) {
+    if may_be_in_letters(baseline, &found, &letters) {
         found.remove(&Kind::Lost);
     }
     found.retain(|kind, _| match kind {
@@ -196,7 +196,8 @@ pub fn doubt(setup: &Setup, baseline: &Baseline, run: &Outcome) -> Option<Doubt>
 
     let letters = Letters::beyond(setup, baseline, outputs);
     let found = differences(setup, baseline, outputs, &letters);
-    let may_have_lost = setup.expect != Promise::AtMostOnce && may_be_in_letters(&found, &letters);
+    let may_have_lost =
+        setup.expect != Promise::AtMostOnce && may_be_in_letters(baseline, &found, &letters);
     may_have_lost.then_some(Doubt::UnknownLetters)
 }
 
@@ -237,9 +238,13 @@ impl Doubt {
     }
 }
 
-fn may_be_in_letters(found: &BTreeMap<Kind, Vec<Name>>, letters: &Letters) -> bool {
+fn may_be_in_letters(
+    baseline: &Baseline,
+    found: &BTreeMap<Kind, Vec<Name>>,
+    letters: &Letters,
+) -> bool {
     let lost_ids = found.get(&Kind::Lost).into_iter().flatten().map(|name| &name.id);
-    letters.may_stand_for(BTreeSet::from_iter(lost_ids).len())
+    letters.may_stand_for(baseline, &BTreeSet::from_iter(lost_ids))
 }
 
 /// The first changed output of each id.
@@ -288,7 +293,8 @@ pub fn has_all_outputs(setup: &Setup, baseline: &Baseline, outputs: &[Output]) -
     let letters = Letters::beyond(setup, baseline, outputs);
     let found = differences(setup, baseline, outputs, &letters);
 
-    let is_missing = found.contains_key(&Kind::Lost) && !may_be_in_letters(&found, &letters);
+    let is_missing =
+        found.contains_key(&Kind::Lost) && !may_be_in_letters(baseline, &found, &letters);
     !is_missing && !found.contains_key(&Kind::WrongValue)
 }
 
