@@ -400,10 +400,11 @@ fn the_first_seeds_strike_each_topic_at_a_record_that_goes_there() {
 fn a_service_is_not_accused_of_a_batch_that_the_runs_without_faults_did_not_wait_for() {
     let setup = Setup { waves: vec![], ..setup(Promise::AtLeastOnce) };
     let baseline = Baseline { commits_all: false, ..baseline(&setup, "e1=a") };
-    let run = outcome("e1=a e2=b");
 
-    assert_eq!(verdict::find(&setup, &baseline, &run), None);
-    assert_eq!(verdict::doubt(&setup, &baseline, &run), Some(Doubt::ShortBaseline));
+    for run in ["e1=a e2=b", "!e1=a e2=b"].map(outcome) {
+        assert_eq!(verdict::find(&setup, &baseline, &run), None);
+        assert_eq!(verdict::doubt(&setup, &baseline, &run), Some(Doubt::ShortBaseline));
+    }
 }
 
 #[test]

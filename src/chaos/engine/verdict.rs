@@ -211,8 +211,10 @@ fn goes_beyond_baseline(setup: &Setup, baseline: &Baseline, outputs: &[Output]) 
     let only_ids = StablePart::default();
     let allows_copies = setup.expect == Promise::AtLeastOnce && setup.compare == Comparison::Counts;
     let part = if allows_copies { &only_ids } else { &baseline.stable_part };
+    let letters = Letters::beyond(setup, baseline, outputs);
     let marks = |outputs: &[Output]| {
         let results = outputs.iter().filter(|output| setup.outputs.contains(&output.topic));
+        let results = results.filter(|output| letters.of(&output.id) == 0);
         BTreeSet::from_iter(results.map(|output| Mark::of(output, part)))
     };
 
