@@ -9,11 +9,13 @@ use std::time::Duration;
 
 use ottla_base::{info, warn};
 
+use crate::client::pool::Peer;
 use crate::controller::features::INTEGRITY;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::peers::cluster::ClusterView;
 use crate::peers::peer_call::{PeerCall, PeerReply};
+use crate::protocol::messages::metadata_request::MetadataRequest;
 use crate::storage::Storage;
 use crate::storage::delete::MovedLog;
 use crate::storage::vouching::Integrity;
@@ -83,25 +85,39 @@ async fn remove_or_keep(cluster: Arc<ClusterView>, storage: Arc<Storage>, mut lo
 
 async fn ask_replicas(cluster: &ClusterView, logs: &[MovedLog]) -> Answers {
     let image = cluster.image();
+
+    // Kafka and earlier releases keep no account of damage. Only the registration tells them apart,
+    // because any call can fail for other reasons.
+    let keeps_account = |peer: &NodeId| {
+        image.broker(*peer).is_some_and(|broker| broker.features.contains_key(INTEGRITY))
+    };
+
     let mut by_peer: BTreeMap<NodeId, Vec<TopicIdPartition>> = BTreeMap::new();
     for log in logs {
         let Some(registration) = image.partition(log.id.0, log.id.1) else { continue };
-        for &peer in registration.isr.iter().filter(|peer| image.active_epoch(**peer).is_some()) {
+        let mut live = registration.isr.to_vec();
+        live.retain(|peer| image.active_epoch(*peer).is_some());
+
+        // The older brokers serve no repair either, so they count only where no other one stays.
+        if live.iter().any(keeps_account) {
+            live.retain(keeps_account);
+        }
+        for peer in live {
             by_peer.entry(peer).or_default().push(log.id);
         }
     }
 
     let mut answers = Answers::default();
     for (peer, mut ids) in by_peer {
-        // Kafka and earlier releases keep no account of damage, so a move relies on them as it does
-        // in Kafka. Only the registration tells them apart: any call can fail for other reasons.
-        if image.broker(peer).is_some_and(|broker| !broker.features.contains_key(INTEGRITY)) {
-            answers.whole.extend(ids);
-            continue;
-        }
-
         ids.retain(|id| !answers.whole.contains(id));
         let Some(address) = cluster.address_of(peer).filter(|_| !ids.is_empty()) else { continue };
+
+        if !keeps_account(&peer) {
+            if responds(cluster, &address).await {
+                answers.whole.extend(ids);
+            }
+            continue;
+        }
 
         let call = PeerCall::Integrity(ids.clone());
         let reply = cluster.call_peer(&address, "moved-logs", call, ANSWER_WAIT_MAX).await;
@@ -118,6 +134,12 @@ async fn ask_replicas(cluster: &ClusterView, logs: &[MovedLog]) -> Answers {
 
     answers.unscrubbed.retain(|id, _| !answers.whole.contains(id));
     answers
+}
+
+/// A broker whose machine has died stays unfenced until its session ends.
+async fn responds(cluster: &ClusterView, peer: &Peer) -> bool {
+    let request = MetadataRequest { topics: Some(Vec::new()), ..MetadataRequest::default() };
+    cluster.peers.call_node(peer, "moved-logs", &request, ANSWER_WAIT_MAX).await.is_ok()
 }
 
 async fn request_scrubs(cluster: &ClusterView, unscrubbed: BTreeMap<TopicIdPartition, NodeId>) {
