@@ -4,7 +4,7 @@ use std::path::Path;
 
 use ottla::protocol::records::build::BatchOptions;
 
-use super::harness::calls::{batch_of, now_ms, record_at};
+use super::harness::calls::{batch_of, idempotent, now_ms, record_at};
 use super::harness::eventually;
 use super::harness::faults::{Faults, faulty_env};
 use super::harness::node::{Node, configured};
@@ -92,5 +92,27 @@ fn what_a_deletion_left_is_removed_once_the_broker_serves() {
     std::fs::write(left.join("00000000000000000000.log"), "no batch").unwrap();
     let node = Node::start(dir.path(), &[]);
     eventually("it is gone", || !left.exists());
+    node.stop().unwrap();
+}
+
+#[test]
+fn retention_replaces_a_missing_snapshot_before_it_deletes_a_producers_batches() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start(dir.path(), &[OFTEN]);
+    let mut wire = node.connect();
+    wire.create("t", 1, &[("segment.ms", "60000")]);
+    let (id, epoch) = wire.new_producer();
+    wire.produce("t", idempotent(id, epoch, 0, &["first"]));
+
+    // Its timestamp gives this record a segment of its own.
+    wire.produce("t", batch_of(BatchOptions::default(), [record_at(now_ms() + 600_000, "later")]));
+    let snapshot = dir.path().join("t-0/00000000000000000001.snapshot");
+    let written = std::fs::read(&snapshot).unwrap();
+    std::fs::remove_file(&snapshot).unwrap();
+
+    alter_topic(&mut wire, "t", "retention.ms", "1");
+    eventually("the first segment is gone", || wire.list_offset("t", -2).1 == 1);
+
+    assert_eq!(std::fs::read(&snapshot).unwrap(), written);
     node.stop().unwrap();
 }

@@ -198,9 +198,14 @@ impl Partition {
         let Some(_stays) = self.hold_directory() else { return Ok(0) };
         let _alone = self.hold_segments().await;
         let Some(removal) = self.begin_delete_old_segments()? else { return Ok(0) };
+
+        // Tiered records stay readable, so their producers must be kept. Other segments go even if
+        // they cannot be read.
+        let kept = Box::pin(self.keep_producers(removal.next())).await;
         if self.config().is_tiered() {
-            Box::pin(self.keep_producers(removal.next())).await?;
+            kept?;
         }
+
         if let Err(error) = removal.rename_files().await {
             return match self.flusher.on_error(&error, None) {
                 Remedy::Offline => Err(error.into_io()),
