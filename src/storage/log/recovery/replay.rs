@@ -4,6 +4,8 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use ottla_base::warn;
+
 use crate::env::disk::{Disk, File, Open};
 use crate::env::{Env, FileOf};
 use crate::log::atomic_write::write_unsynced;
@@ -128,6 +130,12 @@ async fn newest_snapshot<E: Env>(
             if let Ok(producers) = producer_snapshot::decode(&bytes) {
                 return Ok((producers, snapshots));
             }
+        }
+
+        // Any other snapshot is derived again from the batches before it.
+        if offset == view.segment(0).base && offset > Offset(0) {
+            warn!(path = %path.display(),
+                "corrupt producer snapshot: the producers of deleted records are forgotten");
         }
         view.env.disk().remove(&path)?;
         snapshots.pop();
