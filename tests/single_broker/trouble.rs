@@ -259,6 +259,19 @@ fn a_failed_sync_takes_its_directory_offline_and_no_other() {
 }
 
 #[test]
+fn a_disk_that_fails_during_a_stop_is_an_error_too() {
+    let dir = tempfile::tempdir().unwrap();
+    let faults = Faults::default();
+    let node = start(dir.path(), &[], &faults);
+    node.connect().create("t", 1, &[]);
+    node.connect().append("t", &["a"]);
+
+    faults.fail_syncs(dir.path());
+
+    assert!(matches!(node.stop(), Err(RunError::Offline(_))));
+}
+
+#[test]
 fn a_node_whose_metadata_cannot_be_written_ends() {
     let (dir, faults) = (tempfile::tempdir().unwrap(), Faults::default());
     let mut node = start(dir.path(), &[], &faults);

@@ -226,9 +226,12 @@ impl Running {
                 mark_diverged(self.node.broker.directories(), mismatch).await;
             }
 
+            let metadata = self.node.metadata.clone();
             self.node.stop(failure.is_none()).await;
             info!("stopped");
 
+            // The disk may also fail during a stop that was requested.
+            let failure = failure.or(metadata.flusher.offline().cloned().map(RunError::Offline));
             match (failure, mismatch) {
                 (None, _) => Ok(()),
                 (Some(_), Some(mismatch)) => {
