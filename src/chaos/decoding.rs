@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use ottla_schema::schema::content::SchemaKey;
-use ottla_schema::schema::decoder::{Decoder, Missing, Origin, with_decoded};
+use ottla_schema::schema::decoder::{Decoder, Missing, with_decoded};
 use ottla_schema::schema::frame::Part;
 use ottla_schema::schema::model::Selection;
 
@@ -14,11 +14,8 @@ use crate::protocol::records::record::Record;
 const MISSING_MAX: usize = 64;
 
 /// A part without a known schema stays as it is.
-pub fn decoded<'a>(decoder: &Decoder, topic: &str, record: &'a Record) -> Cow<'a, Record> {
-    let decode = |part: Part| {
-        let decoded = decoder.decode(topic, record, part, &Selection::All).ok().flatten();
-        decoded.filter(|decoded| matches!(decoded.origin, Origin::Schema(..)))
-    };
+pub fn decoded<'a>(decoder: &Decoder, record: &'a Record) -> Cow<'a, Record> {
+    let decode = |part: Part| decoder.decode_by_schema(record, part);
 
     match (decode(Part::Key), decode(Part::Value)) {
         (None, None) => Cow::Borrowed(record),
@@ -35,5 +32,24 @@ pub fn add_missing(decoder: &Decoder, record: &Record, missing: &mut BTreeSet<Sc
         if missing.len() > MISSING_MAX {
             missing.pop_last();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ottla_schema::schema::Format;
+    use ottla_schema::schema::content::{Content, Resolved};
+
+    use super::*;
+
+    #[test]
+    fn a_value_of_eight_bytes_is_decoded_in_a_topic_without_a_subject() {
+        let content =
+            Content { format: Format::Avro, text: r#""string""#.to_owned(), ..Content::default() };
+        let mut decoder = Decoder::default();
+        decoder.add(SchemaKey::Id(1), Some(Resolved::new(content, Vec::new()).into()));
+
+        let record = Record { value: Some("\0\0\0\0\x01\x04o1".into()), ..Record::default() };
+        assert_eq!(decoded(&decoder, &record).value, Some(r#""o1""#.into()));
     }
 }

@@ -8,7 +8,7 @@ use ottla_schema::schema::decoder::Source;
 use ottla_schema::schema::rest::Error;
 
 use crate::admin::Admin;
-use crate::admin::schemas::resolve_with_subjects;
+use crate::admin::schemas::resolve;
 
 /// The registry is away for a moment when a fault restarts its broker.
 const ATTEMPTS_MAX: usize = 50;
@@ -25,7 +25,7 @@ pub async fn look_up(admin: &Admin, keys: BTreeSet<SchemaKey>) -> Result<Vec<Fou
 
     for key in keys {
         let resolved = loop {
-            match resolve_with_subjects(admin, key).await {
+            match resolve(admin, key).await {
                 Err(error) if error.is_transient() && attempts < ATTEMPTS_MAX => attempts += 1,
                 resolved => break resolved?,
             }

@@ -99,7 +99,7 @@ impl Traffic {
     }
 
     fn id_of(&mut self, topic: &str, record: &Record) -> String {
-        self.ids.of(topic, &decoded(&self.decoder, topic, record))
+        self.ids.of(topic, &decoded(&self.decoder, record))
     }
 
     pub fn read_request(&mut self, memory: &mut Memory, frame: &Bytes) -> Request {

@@ -419,7 +419,7 @@ impl<'a> Run<'a> {
             let decoder = self.testbed.decoder(self.setup, &mut records.clone()).await?;
 
             for record in records {
-                let record = decoded(&decoder, topic, record).into_owned();
+                let record = decoded(&decoder, record).into_owned();
                 let id = self.ids.of(topic, &record);
                 outputs.push(Output { topic: topic.to_owned(), id, record });
             }

@@ -132,6 +132,13 @@ impl Decoder {
         Ok(if claim == Claim::None { Some(as_integer(number)) } else { decoded })
     }
 
+    /// For a caller that shows no integers, so eight bytes that fit their schema are not ambiguous.
+    pub fn decode_by_schema(&self, record: &Record, part: Part) -> Option<Decoded> {
+        let frame = Frame::find(record, part).filter(Frame::may_have_schema)?;
+        let resolved = self.schemas.get(&frame.schema)?.as_deref()?;
+        by_schema(resolved, &frame, &Selection::All).ok()
+    }
+
     /// A warning, once bytes have been shown in one of two possible ways.
     pub fn first_guess(&self) -> Option<&str> {
         self.first_guess.get().map(String::as_str)

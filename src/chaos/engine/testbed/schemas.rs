@@ -35,7 +35,7 @@ impl Testbed {
         let decoder = self.decoder(setup, &mut records.iter()).await?;
         let mut ids = setup.ids();
         for (input, record) in waves.iter_mut().flatten().zip(&records) {
-            input.decoded = Some(decoded(&decoder, &input.topic, record).into_owned());
+            input.decoded = Some(decoded(&decoder, record).into_owned());
             input.check_id(&mut ids).map_err(Failure::Usage)?;
         }
         Ok(waves)
