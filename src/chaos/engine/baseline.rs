@@ -8,13 +8,14 @@ use ottla_base::types::Instant;
 use ottla_protocol::records::record::Record;
 use ottla_tools::escape::quoted;
 
+use super::hazards::{self, Hazard};
 use super::paths::{Calls, Path};
 use super::plan::{Comparison, Setup};
 use super::run::{Ending, Outcome, Output};
 use super::values::{Fields, StablePart, fields};
 use super::verdict::{by_id, by_key};
 use crate::fault::Point;
-use crate::history::{Event, Place, Position, Step};
+use crate::history::{Call, Event, Place, Position, Step};
 use crate::ids::Ids;
 
 /// Of a JSON record, so many fields are tried as its id.
@@ -30,6 +31,8 @@ pub struct Baseline {
     pub matched_ids: BTreeMap<String, usize>,
     /// Whether the run has shown its end, by a commit of all input or by an exit.
     pub commits_all: bool,
+    /// Whether the program has a database, and writes outputs after the commit of their input.
+    pub has_outbox: bool,
     pub groups: BTreeMap<String, BTreeSet<String>>,
     pub habits: Habits,
     pub calls: Calls,
@@ -80,6 +83,7 @@ impl Baseline {
             has_stable_order,
             matched_ids,
             commits_all: second.ending == Ending::Finished,
+            has_outbox: setup.may_have_outbox() && writes_after_commit(setup, second),
             groups: second.groups.clone(),
             habits: Habits::of(setup, &second.steps),
             paths: calls.paths_shared_with(&earlier_calls),
@@ -87,6 +91,22 @@ impl Baseline {
             calls,
         })
     }
+}
+
+/// The hazard needs outputs with the ids of their inputs. The order of the last calls does not.
+fn writes_after_commit(setup: &Setup, run: &Outcome) -> bool {
+    let last = |is_wanted: &dyn Fn(&Call) -> bool| {
+        run.steps
+            .iter()
+            .rposition(|step| matches!(&step.event, Event::Sent(call) if is_wanted(call)))
+    };
+    let commit = last(&|call| matches!(call.point(), Point::Commit | Point::EndTransaction));
+    let output = last(
+        &|call| matches!(call, Call::Produce(produce) if setup.outputs.contains(&produce.place.topic)),
+    );
+
+    let ends_with_output = run.ending == Ending::Finished && commit.is_some() && output > commit;
+    ends_with_output || hazards::find(&run.steps).contains_key(&Hazard::EarlyCommit)
 }
 
 /// What tells an output from the others of its key.

@@ -63,7 +63,8 @@ impl Mishap {
             (Mishap::TimesOut, Point::Produce) => has_responses,
             // Where a commit follows the write, the kill before that commit shows the same.
             (Mishap::KilledAfter, Point::Produce) => {
-                has_responses && baseline.paths.iter().all(|path| path.point != Point::Commit)
+                let commits = baseline.paths.iter().any(|path| path.point == Point::Commit);
+                has_responses && (!commits || baseline.has_outbox)
             }
             _ => true,
         }

@@ -259,6 +259,11 @@ impl Planned {
 }
 
 impl Setup {
+    /// A program with a database may keep an output there, and send it later.
+    pub fn may_have_outbox(&self) -> bool {
+        self.reset.is_some() && !self.outputs.is_empty()
+    }
+
     pub fn patience(&self) -> Duration {
         Duration::from_millis(self.patience_ms)
     }

@@ -40,6 +40,8 @@ pub struct Outcome {
     pub inputs: Vec<Fed>,
     /// Whether a fault has added records to the input, so that the others have other offsets.
     pub has_shifted_input: bool,
+    /// Whether an instance has joined the others only after the first wave.
+    pub has_late_instance: bool,
     pub outputs: Vec<Output>,
     /// What `--check` has said, if it has failed.
     pub check_failure: Option<String>,
@@ -103,6 +105,8 @@ struct Run<'a> {
     steps: Vec<Step>,
     inputs: Vec<Fed>,
     waves_fed: usize,
+    /// The first wave was fed while only some of the instances read.
+    was_fed_early: bool,
     fired: BTreeSet<usize>,
     active_fault: Option<usize>,
     began: Instant,
@@ -126,6 +130,8 @@ pub async fn run(
     run.waves = run.testbed.encode_input(setup).await?;
 
     let ending = run.supervise().await?;
+    let has_late_instance =
+        run.was_fed_early && !run.lacks_readers() && !run.instances.has_succeeded_once();
     let log = run.stop().await?;
     orphans.kill();
 
@@ -147,6 +153,7 @@ pub async fn run(
         has_shifted_input: faults
             .iter()
             .any(|planned| !matches!(planned.fault, Disturbance::Traffic(_))),
+        has_late_instance,
         outputs,
         check_failure,
         fired,
@@ -196,6 +203,7 @@ impl<'a> Run<'a> {
             steps: Vec::new(),
             inputs: Vec::new(),
             waves_fed: 0,
+            was_fed_early: false,
             fired: BTreeSet::new(),
             active_fault: None,
             began,
@@ -342,6 +350,8 @@ impl<'a> Run<'a> {
         let index = self.waves_fed;
         let wave = &self.waves[index];
         let not_fed = "the input is not written";
+        self.was_fed_early |=
+            index == 0 && self.progress.reading_at.is_some() && self.lacks_readers();
         self.waves_fed += 1;
         self.arm(Some(index));
         self.note(format!("wave {} of the input is written", index + 1));

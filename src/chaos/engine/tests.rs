@@ -85,6 +85,7 @@ fn outcome(words: &str) -> Outcome {
         inputs: (1..=4).map(fed).collect(),
         outputs: words.split_whitespace().map(output).collect(),
         has_shifted_input: false,
+        has_late_instance: false,
         check_failure: None,
         fired: BTreeSet::new(),
         groups: BTreeMap::new(),

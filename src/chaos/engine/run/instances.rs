@@ -128,7 +128,7 @@ impl<'a> Instances<'a> {
 
     fn on_exit(&mut self, exit: Exit) {
         self.running.remove(exit.number);
-        self.has_succeeded |= exit.status.success();
+        self.has_succeeded |= exit.status.success() && !exit.was_terminated;
 
         if let Some(slot) = self.slots.iter_mut().find(|slot| **slot == Slot::Runs(exit.number)) {
             let is_done =

@@ -11,7 +11,7 @@ use crate::engine::plan::{Comparison, Promise};
 use crate::engine::verdict::has_all_outputs;
 use crate::history::Event;
 
-/// For the other partitions and instances, after the first one is read.
+/// For the other partitions, after the first one is read.
 const START_WAIT: Duration = Duration::from_secs(5);
 const WAVE_PAUSE: Duration = Duration::from_millis(80);
 /// Outputs may follow the commit of their input. Clients wait up to a second before a retry.
@@ -78,18 +78,26 @@ impl Run<'_> {
         let read =
             progress.read_places.iter().filter(|place| topics.contains(place.topic.as_str()));
 
-        // In a cooperative rebalance a member first gets an empty assignment. Its partitions move
-        // later, which would be a fault in a run that must have none.
         let instances = self.setup.instances as usize;
         let has_all = read.count() == topics.len() * self.setup.partitions as usize
             && (&progress.assigned | &progress.readers).len() >= instances
-            && progress.readers.len() >= instances.min(self.setup.partitions as usize)
+            && !self.lacks_readers()
             && (instances == 1 || self.idle_time() >= WAVE_PAUSE);
         let has_waited = match progress.reading_at {
+            Some(since) if self.lacks_readers() => {
+                self.now().since(since) >= self.setup.patience() / 2
+            }
             Some(since) => self.now().since(since) >= START_WAIT,
             None => self.now().since(connected_at) >= self.setup.patience() / 2,
         };
         has_all || has_waited || self.instances.has_succeeded_once()
+    }
+
+    /// Whether an instance has yet to get its partitions: it starts late, or is in a cooperative
+    /// rebalance. Their move would be a fault in a run that must have none.
+    pub(super) fn lacks_readers(&self) -> bool {
+        let readers_max = (self.setup.instances as usize).min(self.setup.partitions as usize);
+        self.progress.readers.len() < readers_max
     }
 
     pub(super) async fn ending(&mut self) -> Result<Option<Ending>, Failure> {
@@ -210,18 +218,24 @@ impl Run<'_> {
 
     /// Whether a program that has committed all its input will do nothing more that counts.
     fn has_settled(&self, has_all_outputs: bool) -> bool {
+        // A job that exits when it is done is started again and again, and is never silent for long.
+        let is_service = !self.instances.has_succeeded_once();
+
+        // The relay of an outbox is a producer, and the commits say nothing about its work.
+        if is_service && self.baseline.is_some_and(|baseline| baseline.has_outbox) {
+            let is_done = has_all_outputs || self.setup.expect == Promise::AtMostOnce;
+            let silence =
+                if is_done { self.silence_after_outputs() } else { self.setup.patience() };
+            return self.idle_time() >= silence;
+        }
+
         if has_all_outputs {
             // A fault may still wait for a write to a topic that is no output.
             return !self.is_armed() || self.now().since(self.progress.advanced_at) >= SETTLE;
         }
 
-        // A service with a database may keep an output there, and send it later. A job that exits
-        // when it is done is started again and again, and so is never silent for long.
-        let may_have_outbox = self.setup.reset.is_some()
-            && !self.setup.outputs.is_empty()
-            && !self.instances.has_succeeded_once();
         let silence = match self.baseline {
-            _ if may_have_outbox => SETTLE.max(self.idle_time_max()),
+            _ if is_service && self.setup.may_have_outbox() => SETTLE.max(self.idle_time_max()),
             Some(_) => SETTLE,
             None => SETTLE_WITHOUT_FAULTS,
         };

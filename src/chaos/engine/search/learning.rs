@@ -181,6 +181,10 @@ fn defect_of_baseline(setup: &Setup, outcome: &Outcome) -> Option<String> {
     if let Ending::Stalled(why, _) = &outcome.ending {
         return Some(why.clone());
     }
+    if outcome.has_late_instance {
+        let why = "an instance began to read only after the input had come. Raise --patience to more than twice the time of its start";
+        return Some(why.to_owned());
+    }
     if let Some(said) = &outcome.check_failure {
         return Some(format!("the check fails: {said}"));
     }
