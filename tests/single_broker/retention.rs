@@ -106,10 +106,14 @@ fn retention_replaces_a_missing_snapshot_before_it_deletes_a_producers_batches()
 
     // Its timestamp gives this record a segment of its own.
     wire.produce("t", batch_of(BatchOptions::default(), [record_at(now_ms() + 600_000, "later")]));
+    node.stop().unwrap();
+
     let snapshot = dir.path().join("t-0/00000000000000000001.snapshot");
     let written = std::fs::read(&snapshot).unwrap();
     std::fs::remove_file(&snapshot).unwrap();
 
+    let node = Node::start(dir.path(), &[OFTEN]);
+    let mut wire = node.connect();
     alter_topic(&mut wire, "t", "retention.ms", "1");
     eventually("the first segment is gone", || wire.list_offset("t", -2).1 == 1);
 
