@@ -37,7 +37,7 @@ const LAYERS: &[(&str, Layers)] = &[
         &[
             &["prng", "trace", "history", "fields"],
             &["scheduler", "triggers"],
-            &["clock"],
+            &["clock", "lateness"],
             &["disk", "net", "store"],
             &["env"],
             &["world"],
@@ -47,8 +47,10 @@ const LAYERS: &[(&str, Layers)] = &[
         "sim/run",
         &[
             &["deadline", "coverage"],
-            &["operator", "traffic"],
-            &["broker", "harness", "nemesis", "proxy"],
+            &["operator"],
+            &["broker", "harness", "nemesis"],
+            &["traffic"],
+            &["proxy"],
             &["idle", "lasting", "restore"],
             &["drills", "file_sweep"],
             &["run"],
