@@ -65,7 +65,11 @@ fn refused(dir: &Path, options: &[(&str, &str)]) -> RunError {
     let (first, second) = (errors.next().unwrap(), errors.next().unwrap());
     assert_eq!(first.to_string(), second.to_string());
     assert_eq!(first.to_string().lines().count(), 1, "{first}");
-    let after = files(dir);
+
+    // A wrong epoch shows only after the recovery, which may have created the missing indexes.
+    let is_index = |path: &Path| path.to_string_lossy().ends_with("index");
+    let mut after = files(dir);
+    after.retain(|path, _| before.contains_key(path) || !is_index(path));
     let changed = after.iter().find(|(path, bytes)| before.get(*path) != Some(bytes));
     assert!(changed.is_none() && before.len() == after.len(), "{changed:?} after {first}");
     first
