@@ -20,6 +20,8 @@ use tokio::io::AsyncWriteExt;
 
 use super::Nemesis;
 use crate::net::{SimNet, host_of};
+use crate::plan::Plan;
+use crate::plan::clients::AdminAction;
 use crate::prng::Prng;
 use crate::world::World;
 
@@ -77,7 +79,7 @@ impl Nemesis {
         }
 
         let frame = Bytes::copy_from_slice(frame);
-        let condition = condition(RequestFrame::decode(frame.slice(4..)).ok()?)?;
+        let condition = condition(RequestFrame::decode(frame.slice(4..)).ok()?, &self.plan)?;
         let after_ms_max = *fault.prng.pick(&[10, 1000, 3000, 10_000]);
         let after_ms = fault.prng.between(0..after_ms_max);
         Some(Echo { condition, node, to, api, frame, after_ms })
@@ -106,8 +108,10 @@ async fn send(world: World, echo: Echo) -> io::Result<()> {
 }
 
 /// `None` if no broker could tell the echo from a new request.
-fn condition(request: RequestFrame) -> Option<Condition> {
+fn condition(request: RequestFrame, plan: &Plan) -> Option<Condition> {
     match request.api {
+        // A new topic of the same name knows nothing of the batch.
+        ApiKey::Produce if recreates_topics(plan) => None,
         ApiKey::Produce => is_idempotent(request.body().ok()?).then_some(Condition::AfterSuccess),
 
         // Before transaction version 2, all transactions of a producer have the same epoch.
@@ -158,6 +162,11 @@ fn condition(request: RequestFrame) -> Option<Condition> {
 
         _ => Some(Condition::Always),
     }
+}
+
+fn recreates_topics(plan: &Plan) -> bool {
+    let mut steps = plan.admins.iter().flat_map(|admin| &admin.steps);
+    !plan.models.is_empty() || steps.any(|step| matches!(step.act, AdminAction::Delete { .. }))
 }
 
 fn is_idempotent(request: ProduceRequest) -> bool {
