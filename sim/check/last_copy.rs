@@ -142,6 +142,13 @@ impl LastCopyChecker {
         let state = &mut *self.state();
 
         let dropped = state.stored.on_changed(id, key, StoreReader(objects));
+        if let Some(ledger) = state.ledgers.get_mut(&id)
+            && state.requests.about(id.0, &ledger.name).deletion_from_store
+        {
+            let ends = dropped.iter().map(|batch| batch.next_offset());
+            ledger.unstored_end = ends.fold(ledger.unstored_end, Ord::max);
+        }
+
         self.check(state, id, &dropped, Source::Store { url });
     }
 

@@ -47,6 +47,8 @@ pub struct Ledger {
     committed_end: Offset,
     /// A client has requested the deletion of the records below.
     pub deleted_end: Offset,
+    /// The records below have left the store, after a request to turn the tiers off.
+    pub unstored_end: Offset,
     pub compaction: Compaction,
     pub replicas: BTreeMap<usize, Replica>,
     /// Where and in which epoch leaders went on that had lost the ends of their logs.
@@ -69,7 +71,7 @@ pub struct Replica {
     /// It came back shorter on the same disk, and has not caught up since.
     has_lost_end: bool,
     /// Its broker has removed the segments below, or never had them.
-    removed_end: Offset,
+    pub removed_end: Offset,
     /// It came back without its segments below, and took their end for its start.
     pub vanished_end: Offset,
     /// It was taken off the partition while a live replica that stayed had the records below.
@@ -98,6 +100,7 @@ impl Ledger {
             written: BTreeMap::new(),
             committed: BTreeSet::new(),
             committed_end: Offset(0),
+            unstored_end: Offset(0),
             deleted_end: Offset(0),
             compaction: Compaction::default(),
             replicas: BTreeMap::new(),

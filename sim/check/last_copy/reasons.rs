@@ -36,6 +36,12 @@ impl Circumstances<'_> {
 
         lost.retain(|record| record.offset >= ledger.deleted_end);
 
+        // Without its tiers a log starts where its leader's disk does, and a slower replica follows.
+        let others = ledger.replicas.iter().filter(|(node, _)| Some(**node) != self.node);
+        let local_start = others.map(|(_, replica)| replica.removed_end).max();
+        let untiered_end = ledger.unstored_end.min(local_start.unwrap_or_default());
+        lost.retain(|record| record.offset >= untiered_end);
+
         let excess_end = self.excess_end(ledger).unwrap_or_default();
         lost.retain(|record| record.batch.base >= excess_end);
         lost.retain(|record| !self.is_too_old(&ledger.written[&record.batch]));
