@@ -290,7 +290,21 @@ impl Plan {
             ));
         }
         plan.check_budget()?;
+        plan.check_lateness()?;
         Ok(plan)
+    }
+
+    /// The older faults are left out, because a saved plan may aim them at a client's host.
+    fn check_lateness(&self) -> Result<(), String> {
+        let count = self.nodes.len();
+        for PlannedFault { id, fault, .. } in &self.faults {
+            if let Fault::Echo { node, .. } | Fault::LateTasks { node, .. } = *fault
+                && node >= count
+            {
+                return Err(format!("fault {id} has the `node` {node}; use one below {count}"));
+            }
+        }
+        Ok(())
     }
 
     fn check_budget(&self) -> Result<(), String> {

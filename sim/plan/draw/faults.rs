@@ -587,6 +587,16 @@ mod tests {
     }
 
     #[test]
+    fn lateness_of_a_node_that_the_plan_lacks_is_refused() {
+        for fault in [Fault::Echo { node: 1, ms: 5 }, Fault::LateTasks { node: 1, ms: 5 }] {
+            let faults = vec![PlannedFault { id: 7, at_ms: 0, trigger: None, roles: None, fault }];
+            let json = serde_json::to_string(&Plan { faults, ..Plan::draw(1, 1000) }).unwrap();
+
+            assert!(Plan::parse(&json).err().unwrap().starts_with("fault 7 has the `node` 1"));
+        }
+    }
+
+    #[test]
     fn faults_end_with_their_wave() {
         let pause = |(at_ms, ms)| PlannedFault {
             id: 0,
