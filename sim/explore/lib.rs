@@ -7,7 +7,7 @@
 //!
 //! Start at `search`, then read `elections`, a small world. The search needs no scheduler and no
 //! simulated disk, and shares only `sim/invariants` and the random numbers with the random runs.
-//! Only `log`, whose walks use real files, runs in the simulated world.
+//! Only `log`, whose walks need a disk, runs in the simulated world.
 
 #![cfg(madsim)]
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]

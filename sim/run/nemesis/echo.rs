@@ -21,7 +21,6 @@ use tokio::io::AsyncWriteExt;
 use super::Nemesis;
 use crate::net::{SimNet, host_of};
 use crate::plan::Plan;
-use crate::plan::clients::AdminAction;
 use crate::prng::Prng;
 use crate::world::World;
 
@@ -165,8 +164,7 @@ fn condition(request: RequestFrame, plan: &Plan) -> Option<Condition> {
 }
 
 fn recreates_topics(plan: &Plan) -> bool {
-    let mut steps = plan.admins.iter().flat_map(|admin| &admin.steps);
-    !plan.models.is_empty() || steps.any(|step| matches!(step.act, AdminAction::Delete { .. }))
+    !plan.models.is_empty() || (0..plan.topics.len()).any(|topic| plan.is_deleted(topic))
 }
 
 fn is_idempotent(request: ProduceRequest) -> bool {
