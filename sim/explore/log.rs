@@ -6,15 +6,18 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ottla::env::erased::DynEnv;
+use ottla_sim_world::disk::damage::{FileDamage, FileKind};
 use ottla_sim_world::disk::power_loss::SurvivingWrites;
+use ottla_sim_world::disk::{NodeDisk, files_below};
 use ottla_sim_world::prng::{Prng, Subsystem};
 use ottla_sim_world::world::{Hardware, Kill, Running, World};
 
-use self::owner::{Memory, Shared};
+use self::owner::{LOG_DIR, Memory, Shared};
 use super::search::{Violation, without_panic};
 use super::walk::Walks;
 
@@ -27,6 +30,9 @@ const HARDWARE: Hardware = Hardware { drift_ppm: 0, wall_offset_ms: 0, disk_byte
 const LIVES_PER_WALK: usize = 30;
 /// The shortest lives end inside the recovery.
 const LIFETIME: Range<Duration> = Duration::from_millis(1)..Duration::from_millis(400);
+
+/// The share of the lives after which a producer snapshot is damaged.
+const DAMAGES_SNAPSHOT: f64 = 0.2;
 
 /// A violation is printed with so many of the last steps.
 const PRINTED_STEPS_MAX: usize = 60;
@@ -78,8 +84,23 @@ async fn walk(world: World, seed: u64, shared: Shared) -> Result<(), String> {
         };
         world.kill(node, how);
         shared.lock().steps.push(format!("kill: {how:?}"));
+
+        if prng.happens(DAMAGES_SNAPSHOT) {
+            shared.lock().steps.extend(damage_snapshot(&world.disk(node), prng));
+        }
     }
     Ok(())
+}
+
+/// The log must lose nothing by that. Returns the step, or `None` without a snapshot.
+fn damage_snapshot(disk: &NodeDisk, prng: &mut Prng) -> Option<String> {
+    let mut paths = disk.with_volume(|volume| files_below(volume, Path::new(LOG_DIR)));
+    paths.retain(|path| FileKind::of(path) == Some(FileKind::ProducerSnapshot));
+    let path = paths.get(prng.index(paths.len().max(1)))?;
+
+    let damage = *prng.pick(&[FileDamage::FlippedBit, FileDamage::Shortened, FileDamage::Missing]);
+    disk.damage(path, damage, prng)?;
+    Some(format!("{damage:?}: {}", path.display()))
 }
 
 #[cfg(test)]

@@ -26,6 +26,7 @@ use crate::log::epochs::{EpochEndOffset, LeaderEpochs, StaleLeaderEpoch};
 use crate::log::flush_batch::FlushBatch;
 use crate::log::offsets::LogOffsets;
 use crate::log::pending_flush::PendingFlush;
+use crate::log::producer_copy::ProducerCopy;
 use crate::log::producer_state::ProducerStates;
 use crate::log::read::{OffsetOutOfRange, ReadError, ReadPlan, ReadRequest};
 use crate::log::recovery::listing::remove_if_exists;
@@ -60,6 +61,8 @@ pub mod partition_metadata;
 pub mod patch;
 mod pending_flush;
 pub mod probes;
+#[doc(hidden)]
+pub mod producer_copy;
 pub mod producer_snapshot;
 pub mod producer_state;
 pub mod read;
@@ -629,6 +632,9 @@ impl<E: Env> Log<E> {
         for &offset in self.pending_checkpoint.snapshots().iter().filter(|at| **at > end) {
             self.segments.remove_snapshot(offset)?;
         }
+        if !cut.keeps_producer_copy {
+            ProducerCopy::remove(self.env(), self.dir())?;
+        }
         if self.segments.has_txn_index() {
             self.pending_checkpoint.on_checksums_changed();
         }
@@ -651,6 +657,7 @@ impl<E: Env> Log<E> {
         for &offset in self.pending_checkpoint.snapshots() {
             self.segments.remove_snapshot(offset)?;
         }
+        ProducerCopy::remove(self.env(), self.dir())?;
         self.segments.restart(start, reserved, now_ms)?;
         self.offsets.restart(start);
         self.cleaned_end = self.cleaned_end.map(|_| start);

@@ -120,3 +120,33 @@ fn retention_replaces_a_missing_snapshot_before_it_deletes_a_producers_batches()
     assert_eq!(std::fs::read(&snapshot).unwrap(), written);
     node.stop().unwrap();
 }
+
+#[test]
+fn a_retry_of_a_deleted_batch_is_recognized_whichever_file_of_its_producer_is_damaged() {
+    let remove = |path: &Path| std::fs::remove_file(path).unwrap();
+    let flip_bit = |path: &Path| {
+        let mut bytes = std::fs::read(path).unwrap();
+        bytes[20] ^= 1;
+        std::fs::write(path, bytes).unwrap();
+    };
+
+    for name in ["00000000000000000001.snapshot", "partition.producers"] {
+        for damage in [remove, flip_bit] {
+            let dir = tempfile::tempdir().unwrap();
+            let node = Node::start(dir.path(), &[OFTEN]);
+            let mut wire = node.connect();
+            wire.create("t", 1, &[("retention.ms", "1")]);
+            let (id, epoch) = wire.new_producer();
+            wire.produce("t", idempotent(id, epoch, 0, &["once"]));
+            eventually("the batch is deleted", || wire.list_offset("t", -2).1 == 1);
+            node.kill();
+
+            damage(&dir.path().join("t-0").join(name));
+
+            let node = Node::start(dir.path(), &[]);
+            let retried = node.connect().produce("t", idempotent(id, epoch, 0, &["once"]));
+            assert_eq!((retried.error_code, retried.base_offset), (0, 0), "{name}");
+            node.stop().unwrap();
+        }
+    }
+}

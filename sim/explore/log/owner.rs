@@ -16,6 +16,7 @@ use ottla::log::checkpoint::{LogCheckpoint, write_checkpoints};
 use ottla::log::cleaner::CleanerOptions;
 use ottla::log::cleaner::throttle::Throttle;
 use ottla::log::flush_batch::FlushBatch;
+use ottla::log::producer_copy::ProducerCopy;
 use ottla::log::producer_state::AppendOrigin;
 use ottla::log::recovery::CheckpointState;
 use ottla::log::txn_marker::TxnMarker;
@@ -29,7 +30,7 @@ use super::comparison::{compare_records, compare_state};
 use super::list::List;
 
 const DIRECTORY: &str = "/data";
-const LOG_DIR: &str = "/data/orders-0";
+pub const LOG_DIR: &str = "/data/orders-0";
 const TOPIC: TopicId = TopicId([7; 16]);
 
 /// The first one is only idempotent, and the others are transactional.
@@ -315,6 +316,11 @@ impl Owner {
         damaged.map_or(Ok(()), |(_, damage)| Err(damage.into()))
     }
 
+    async fn keep_producers(&self, offset: Offset) -> Outcome {
+        let producers = self.log.producers_at(offset).await?.producers;
+        Ok(ProducerCopy { offset, producers }.store(self.log.env(), self.log.dir()).await?)
+    }
+
     async fn retain(&mut self) -> Outcome {
         self.measure().await?;
         let high_watermark = self.shared.lock().list.high_watermark;
@@ -328,6 +334,7 @@ impl Owner {
 
         let start = self.log.start().max(deletion.next());
         self.shared.lock().list.next_start = start;
+        self.keep_producers(deletion.next()).await?;
         deletion.rename_files().await?;
         self.log.on_segments_deleted(&deletion);
         self.shared.lock().list.start = start;
@@ -360,6 +367,7 @@ impl Owner {
         let mut cleaning = self.log.begin_cleaning(range, options, throttle, self.shared.now_ms());
 
         while let Some(segment) = cleaning.next_segment().await? {
+            self.keep_producers(self.log.end_of_replaced(&segment)).await?;
             segment.prepare().await?;
             segment.publish().await?;
             self.log.on_replaced(&segment);

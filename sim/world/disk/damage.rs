@@ -58,6 +58,7 @@ file_kinds! {
     MetadataSegment "*.log",
     MetadataSnapshot "*.checkpoint",
     QuorumState "quorum-state",
+    ProducerCopy "partition.producers",
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -191,6 +191,13 @@ impl<E: Env> Log<E> {
             && self.segments.has_closed(replacement.old())
     }
 
+    /// The base of the segment after those that `replacement` replaces.
+    #[doc(hidden)]
+    pub fn end_of_replaced(&self, replacement: &SegmentReplacement<E>) -> Offset {
+        let last = replacement.old().last().expect("it replaces at least one segment");
+        self.segment_of(*last).1
+    }
+
     /// The files of `replacement` are in place.
     pub fn on_replaced(&mut self, replacement: &SegmentReplacement<E>) {
         let merged = &replacement.old()[1..];

@@ -20,6 +20,7 @@ use crate::log::epochs::{LeaderEpochs, StaleLeaderEpoch};
 use crate::log::offsets::LogOffsets;
 use crate::log::partition_metadata::{self, PARTITION_METADATA_FILE};
 use crate::log::pending_flush::PendingFlush;
+use crate::log::producer_copy::ProducerCopy;
 use crate::log::producer_state::ProducerStates;
 use crate::log::read::{ReadError, ignore_unreadable};
 use crate::log::segment::{ClosedSegment, FileKind, segment_path};
@@ -234,7 +235,9 @@ impl<E: Env> Opening<'_, E> {
         }
         self.check_identity().await?;
         if listing.segments.is_empty() {
-            return self.create(report);
+            let created = self.create(report)?;
+            self.check_producer_copy(&listing, self.known.log_start).await?;
+            return Ok(created);
         }
         let recorded = self.read_checksums(&listing).await.map_err(|error| self.io(error))?;
         let loaded = self.load(&listing, &recorded, &mut report, corrupt_segments).await?;
@@ -243,6 +246,7 @@ impl<E: Env> Opening<'_, E> {
             // All its records were deleted. They may have diverged, so their producers are forgotten, too.
             return self.start_anew(&listing, report);
         }
+        self.check_producer_copy(&listing, end).await?;
         let mut log = self.assemble(loaded, &listing, &recorded, &mut report).await?;
         if listing.has_checksums {
             log.pending_checkpoint.on_checksums_found();
@@ -303,6 +307,7 @@ impl<E: Env> Opening<'_, E> {
         for &offset in &listing.snapshots {
             self.remove_snapshot(offset)?;
         }
+        ProducerCopy::remove(&self.env, self.dir).map_err(|error| self.io(error))?;
         let epochs = self.dir.join(LEADER_EPOCH_FILE);
         listing::remove_if_exists(&self.env, &epochs).map_err(|error| self.io(error))?;
         let start = self.known.log_start;
@@ -453,6 +458,19 @@ impl<E: Env> Opening<'_, E> {
             self.remove_snapshot(offset)?;
         }
         Ok(listing.snapshots[..above].to_vec())
+    }
+
+    /// Removes a copy that is past `end`, or may be, before other records take those offsets.
+    async fn check_producer_copy(&self, listing: &LogFiles, end: Offset) -> Result<(), OpenError> {
+        let failed = |error: io::Error| self.io(error);
+        if !listing.has_producer_copy
+            || ProducerCopy::is_within(&self.env, self.dir, end).await.map_err(failed)?
+        {
+            return Ok(());
+        }
+
+        ProducerCopy::remove(&self.env, self.dir).map_err(failed)?;
+        self.env.disk().sync_dir(self.dir).await.map_err(failed)
     }
 
     fn remove_snapshot(&self, offset: Offset) -> Result<(), OpenError> {

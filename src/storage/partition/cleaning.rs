@@ -272,6 +272,14 @@ impl PartitionCleaning<'_> {
             segment.discard().await.map_err(WriteError::Failed)?;
             return Err(CleanError::Interrupted);
         }
+
+        // An unreadable snapshot must not stop compaction, but a failed sync does.
+        let end = partition.lock().log.end_of_replaced(&segment);
+        let kept = Box::pin(partition.keep_producers(end)).await;
+        if partition.flusher.offline().is_some() {
+            kept.map_err(WriteError::Failed)?;
+        }
+
         partition.report_cleaned(segment.old(), self.rules);
         partition.replace_segments(&segment).await?;
         partition.report_replaced(segment.segment().base);

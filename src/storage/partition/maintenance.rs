@@ -18,6 +18,8 @@ use crate::env::probe::Cause;
 use crate::log::LogConfig;
 use crate::log::checkpoint::{CompletedCheckpoint, LogCheckpoint};
 use crate::log::deletion::{Measurements, SegmentDeletion};
+use crate::log::producer_copy::ProducerCopy;
+use crate::log::producer_state::ProducerStates;
 use crate::log::read::ReadError;
 use crate::partition::fetch::FetchError;
 use crate::partition::{Partition, Unavailable};
@@ -192,6 +194,41 @@ impl Partition {
         Ok(())
     }
 
+    /// To be called before batches below the segment at `base` leave the disk, with the segments held.
+    /// Their producers may still retry, so the snapshot at `base` and its copy must have them.
+    /// Corrupt segments go all the same, and so do those of a disk without a free byte.
+    pub(super) async fn keep_producers(&self, base: Offset) -> io::Result<()> {
+        let reading = self.lock().log.producers_at(base);
+        let found = match reading.await {
+            Ok(found) => found,
+            Err(ReadError::Io(error)) => return Err(error),
+            Err(_) => return Ok(()),
+        };
+        if found.snapshots.last() != Some(&base) {
+            self.rewrite_snapshot(base, &found.producers)?;
+        }
+
+        let dir = self.lock().log.dir().to_owned();
+        let copy = ProducerCopy { offset: base, producers: found.producers };
+        let Err(error) = copy.store(&self.env, &dir).await else { return Ok(()) };
+        match self.flusher.on_error(&error, None) {
+            Remedy::Offline => Err(error.into_io()),
+            Remedy::Retry | Remedy::Wait => Ok(()),
+        }
+    }
+
+    fn rewrite_snapshot(&self, base: Offset, producers: &ProducerStates) -> io::Result<()> {
+        loop {
+            let written = self.lock().log.rewrite_snapshot(base, producers);
+            match written {
+                Err(error)
+                    if self.flusher.reserve().release_if_full(&error, ReserveUse::Essential) => {}
+                Err(error) if error.kind() == io::ErrorKind::StorageFull => return Ok(()),
+                written => return written,
+            }
+        }
+    }
+
     /// Deletes expired segments. Returns how many.
     pub async fn delete_old_segments(self: &Arc<Self>) -> io::Result<usize> {
         self.measure().await?;
@@ -202,7 +239,7 @@ impl Partition {
         // Tiered records stay readable, so their producers must be kept. Other segments go even if
         // they cannot be read.
         let kept = Box::pin(self.keep_producers(removal.next())).await;
-        if self.config().is_tiered() {
+        if self.config().is_tiered() || self.flusher.offline().is_some() {
             kept?;
         }
 

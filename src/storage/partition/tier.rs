@@ -11,13 +11,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::directory::reserve::ReserveUse;
 use crate::env::Env;
 use crate::env::disk::{Disk, File};
 use crate::env::erased::DynEnv;
 use crate::log::deletion::SegmentDeletion;
+use crate::log::producer_copy::ProducerCopy;
 use crate::log::read::OffsetOutOfRange;
-use crate::log::read::ReadError;
 use crate::log::write_error::WriteError;
 use crate::log::{LogConfig, producer_snapshot, retention};
 use crate::partition::fetch::{FetchError, FetchParams};
@@ -275,26 +274,6 @@ impl Partition {
         reading.await.ok().map(|it| producer_snapshot::encode(&it.producers))
     }
 
-    /// To be called before the segments below `base` leave the disk. Their producers may still retry, and a power loss may
-    /// have taken the snapshot that has them. Corrupt segments go all the same, and so do those of a disk without a free byte.
-    pub(super) async fn keep_producers(&self, base: Offset) -> io::Result<()> {
-        let reading = self.lock().log.producers_at(base);
-        let producers = match reading.await {
-            Ok(found) if found.snapshots.last() != Some(&base) => found.producers,
-            Err(ReadError::Io(error)) => return Err(error),
-            _ => return Ok(()),
-        };
-        loop {
-            let written = self.lock().log.rewrite_snapshot(base, &producers);
-            match written {
-                Err(error)
-                    if self.flusher.reserve().release_if_full(&error, ReserveUse::Essential) => {}
-                Err(error) if error.kind() == io::ErrorKind::StorageFull => return Ok(()),
-                written => return written,
-            }
-        }
-    }
-
     /// They are durable before the first record is appended. After an earlier crash the log lacks them again.
     pub async fn install_producers(
         self: &Arc<Self>,
@@ -310,6 +289,7 @@ impl Partition {
         let is_wanted = |state: &State| {
             state.unavailable.is_none() && state.log.lacks_producers() && state.log.end() == offset
         };
+        let copy = ProducerCopy { offset, producers };
         let written = async {
             let (file, dir) = match self.lock() {
                 state if is_wanted(&state) => (
@@ -319,12 +299,13 @@ impl Partition {
                 _ => return Ok(None),
             };
             file.sync().await.map_err(WriteError::of_sync)?;
+            copy.store(&self.env, &dir).await?;
             self.env.disk().sync_dir(&dir).await.map_err(WriteError::of_sync).map(|()| Some(file))
         };
         let file = written.await.inspect_err(|error| _ = self.flusher.on_error(error, None))?;
         let mut state = self.lock();
         if let Some(file) = file.filter(|_| is_wanted(&state)) {
-            state.log.on_producers_written(producers, file);
+            state.log.on_producers_written(copy.producers, file);
             self.report_installed(&state);
             self.mark_changed(&mut state);
         }

@@ -26,8 +26,10 @@ use crate::env::erased::DynEnv;
 use crate::env::{Branches, Env};
 use crate::log::Log;
 use crate::log::append::AppendError;
+use crate::log::producer_copy::ProducerCopy;
 use crate::log::producer_snapshot;
 use crate::log::recovery::{CheckpointState, OpenError};
+use crate::log::write_error::WriteError;
 use crate::partition::Partition;
 use crate::partition::maintenance::log_config;
 use crate::partition::relocation::CopySource;
@@ -440,9 +442,14 @@ async fn copy_producers(moving: &LogMove, log: &mut Log<DynEnv>) -> Result<(), M
         .to
         .flusher
         .check_sync(file.sync().await.and(log.env().disk().sync_dir(log.dir()).await))?;
-    log.on_producers_written(
-        producer_snapshot::decode(&snapshot).expect("it was just encoded"),
-        file,
-    );
+
+    let producers = producer_snapshot::decode(&snapshot).expect("it was just encoded");
+    let copy = ProducerCopy { offset: log.end(), producers };
+    let stored = copy.store(log.env(), log.dir()).await;
+    stored
+        .inspect_err(|error| _ = moving.to.flusher.on_error(error, None))
+        .map_err(WriteError::into_io)?;
+
+    log.on_producers_written(copy.producers, file);
     Ok(())
 }

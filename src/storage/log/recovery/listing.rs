@@ -12,6 +12,7 @@ use crate::env::disk::{Disk, File, Open};
 use crate::log::checkpoint::LEADER_EPOCH_FILE;
 use crate::log::checksums::CHECKSUMS_FILE;
 use crate::log::deleted_files;
+use crate::log::producer_copy::PRODUCER_COPY_FILE;
 use crate::log::scan::{BatchScanner, Step};
 use crate::log::segment::{FileKind, parse_name, segment_path, swap_segment_path};
 use crate::types::Offset;
@@ -25,6 +26,7 @@ pub struct LogFiles {
     pub snapshots: Vec<Offset>,
     pub has_epochs: bool,
     pub has_checksums: bool,
+    pub has_producer_copy: bool,
     /// Any of the files may be missing; see `deleted_files::empty_log`.
     pub is_deleted: bool,
     /// A file was removed or renamed, so the directory must be synced.
@@ -150,6 +152,7 @@ fn sort(names: &[String]) -> LogFiles {
     for name in names {
         listing.has_epochs |= name == LEADER_EPOCH_FILE;
         listing.has_checksums |= name == CHECKSUMS_FILE;
+        listing.has_producer_copy |= name == PRODUCER_COPY_FILE;
         listing.is_deleted |= name == deleted_files::DELETED_LOG_FILE;
         let Some((base, kind)) = parse_name(name) else { continue };
         if kind == FileKind::Snapshot {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::ops::Range;
 
 use ottla_base::warn;
 
@@ -10,6 +11,7 @@ use crate::env::disk::{Disk, File, Open};
 use crate::env::{Env, FileOf};
 use crate::log::atomic_write::write_unsynced;
 use crate::log::index;
+use crate::log::producer_copy::ProducerCopy;
 use crate::log::producer_snapshot;
 use crate::log::producer_state::ProducerStates;
 use crate::log::read::{LogView, ReadError, SegmentView};
@@ -91,9 +93,18 @@ pub async fn restore_producers<E: Env>(
         },
     };
     let mut from = from;
+
+    let may_be_newer = newest < span.end;
+    if may_be_newer
+        && let Some(copy) = ProducerCopy::read(&view.env, &view.dir).await?
+        && (from.max(newest.plus(1))..=span.end).contains(&copy.offset)
+    {
+        from = Box::pin(replay.skip_to_copy(from, copy)).await?;
+    }
+
     while from < span.end {
         let part = view.segment_for(from);
-        replay.segment(&part, from).await?;
+        replay.segment(&part, from..span.end).await?;
         if part.is_active {
             break;
         }
@@ -132,10 +143,9 @@ async fn newest_snapshot<E: Env>(
             }
         }
 
-        // Any other snapshot is derived again from the batches before it.
+        // Any other snapshot may be one that a power loss has torn.
         if offset == view.segment(0).base && offset > Offset(0) {
-            warn!(path = %path.display(),
-                "corrupt producer snapshot: the producers of deleted records are forgotten");
+            warn!(path = %path.display(), "corrupt producer snapshot at the start of a log");
         }
         view.env.disk().remove(&path)?;
         snapshots.pop();
@@ -152,15 +162,36 @@ struct Replay<'a, E: Env> {
 }
 
 impl<E: Env> Replay<'_, E> {
-    async fn segment(&mut self, part: &SegmentView, from: Offset) -> Result<(), ReadError> {
+    /// Takes the producers from `copy`, because batches below it may be missing. Returns its offset.
+    async fn skip_to_copy(
+        &mut self,
+        mut from: Offset,
+        ProducerCopy { offset, producers }: ProducerCopy,
+    ) -> Result<Offset, ReadError> {
+        // Only the batches tell which transactions were aborted.
+        let lacks_aborted = self.span.rewrite_from.is_some_and(|point| point < offset);
+        while lacks_aborted && from < offset {
+            let part = self.view.segment_for(from);
+            self.segment(&part, from..offset).await?;
+            from = part.end;
+        }
+
+        self.restored.producers = producers;
+        if self.span.rewrite_from.is_some() {
+            self.write_snapshot(offset).await?;
+        }
+        Ok(offset)
+    }
+
+    async fn segment(&mut self, part: &SegmentView, range: Range<Offset>) -> Result<(), ReadError> {
         let (file, size) = self.view.open_log(part)?;
-        let Some((start, _)) = self.view.position(part, &file, size, from).await? else {
+        let Some((start, _)) = self.view.position(part, &file, size, range.start).await? else {
             return Ok(());
         };
         let mut scanner = BatchScanner::new(file, start, size);
         loop {
             let batch = match scanner.header().await? {
-                Step::Batch(batch) if batch.base_offset() < self.span.end => batch,
+                Step::Batch(batch) if batch.base_offset() < range.end => batch,
                 Step::Invalid(_) => {
                     return Err(ReadError::Damaged { base: part.base, at: scanner.at() });
                 }
