@@ -291,9 +291,14 @@ impl<'a> Decoder<'a> {
             for _ in 0..count.unsigned_abs() {
                 read_item(self)?;
             }
-            if size.is_some_and(|size| size != len_before - self.reader.rest.len()) {
+            let block_bytes = len_before - self.reader.rest.len();
+            if size.is_some_and(|size| size != block_bytes) {
                 return Err(Fault::BlockSize);
             }
+
+            // Any other item has also paid a step for each of its bytes.
+            let empty_items = (count.unsigned_abs() as usize).saturating_sub(block_bytes);
+            self.budget.spend(empty_items).map_err(|Spent| Fault::Spent)?;
         }
     }
 

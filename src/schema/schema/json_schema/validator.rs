@@ -18,6 +18,10 @@ use crate::schema::model::Validity;
 
 /// For applying a subschema to a value.
 const VISIT_STEPS: usize = 3;
+/// For each part of `allOf`, beside its visit. References can repeat those without reading a byte.
+const PART_STEPS: usize = 3;
+/// A search among more names than 2 to this power takes three steps for each further level.
+const CHEAP_LEVELS_MAX: usize = 6;
 /// Of the recursion. A record of the greatest depth may pass three subschemas at each level.
 const LEVELS_MAX: usize = 200;
 
@@ -106,6 +110,7 @@ impl<'a> Walk<'a> {
         };
 
         for &part in &node.all_of {
+            self.budget.spend(PART_STEPS)?;
             pass = pass.min(self.visit(part, value, marks)?);
         }
         if let Instance::Object(members) = value {
@@ -255,5 +260,6 @@ fn unevaluated_of(node: &Node, value: &Instance<'_>) -> Option<NodeId> {
 
 /// For finding a name among `count` others.
 fn search_steps(name: &str, count: usize) -> usize {
-    (1 + count.max(1).ilog2() as usize) * (1 + name.len() / 64)
+    let levels = count.max(1).ilog2() as usize;
+    (1 + levels + 2 * levels.saturating_sub(CHEAP_LEVELS_MAX)) * (1 + name.len() / 64)
 }
