@@ -29,8 +29,6 @@ pub struct LogFiles {
     pub has_producer_copy: bool,
     /// Any of the files may be missing; see `deleted_files::empty_log`.
     pub is_deleted: bool,
-    /// A file was removed or renamed, so the directory must be synced.
-    pub changed: bool,
 }
 
 /// Which files of one segment exist.
@@ -67,14 +65,13 @@ pub async fn list<E: Env>(env: &E, dir: &Path, durable: Range<Offset>) -> io::Re
         changed = true;
     }
     if changed {
-        listing = LogFiles { changed, ..sort(&self::names(env, dir)?) };
+        listing = sort(&self::names(env, dir)?);
     }
     let orphans: Vec<Offset> =
         listing.segments.iter().filter(|(_, files)| !files.log).map(|(base, _)| *base).collect();
     for base in orphans {
         remove_segment(env, dir, base)?;
         listing.segments.remove(&base);
-        listing.changed = true;
     }
     Ok(listing)
 }

@@ -61,9 +61,8 @@ impl<E: Env> Opening<'_, E> {
                     self.known.log_start.max(all[0].0) >= self.known.recovery_point;
                 let mut found =
                     if is_scanned_whole { LeaderEpochs::default() } else { epochs.clone() };
-                let (count, last, index_files) = self
-                    .scan_all(&all, listing.changed, &mut found, report, corrupt_segments)
-                    .await?;
+                let (count, last, index_files) =
+                    self.scan_all(&all, &mut found, report, corrupt_segments).await?;
                 if found.latest().is_some() {
                     epochs = found;
                 }
@@ -297,7 +296,6 @@ impl<E: Env> Opening<'_, E> {
     async fn scan_all(
         &self,
         all: &[(Offset, SegmentFiles)],
-        listing_changed: bool,
         epochs: &mut LeaderEpochs,
         report: &mut RecoveryReport,
         corrupt_segments: &mut Vec<Offset>,
@@ -352,12 +350,9 @@ impl<E: Env> Opening<'_, E> {
         corrupt_segments.extend(corrupt.map(|loaded| loaded.base));
         let finished = self.finish_scan(&mut scanned, &all[count..], report).await;
         let index_files = finished.map_err(|error| self.io(error))?;
-        // The names of segments that begin past the recovery point may not be durable either.
-        let begun = scanned.last().is_some_and(|last| last.base >= point);
-        if begun || listing_changed || !report.deleted_segments.is_empty() {
-            let synced = self.sync_entries(all[0].0).await;
-            synced.map_err(|error| self.io(error))?;
-        }
+
+        // Neither the names of new segments nor the removal of truncated ones may be durable yet.
+        self.sync_entries(all[0].0).await.map_err(|error| self.io(error))?;
         Ok((count, scanned.pop().expect("looked at above"), index_files))
     }
 
