@@ -17,6 +17,9 @@ use crate::log::scan::{BatchScanner, Step};
 use crate::log::segment::{FileKind, parse_name, segment_path, swap_segment_path};
 use crate::types::Offset;
 
+/// Files have these endings while a compaction or a deletion is under way.
+const CHANGING_ENDINGS: [&str; 3] = [".cleaned", ".swap", ".deleted"];
+
 /// The files that belong to the log.
 #[derive(Debug, Default, PartialEq)]
 pub struct LogFiles {
@@ -51,8 +54,8 @@ impl SegmentFiles {
 pub async fn list<E: Env>(env: &E, dir: &Path, durable: Range<Offset>) -> io::Result<LogFiles> {
     let names = names(env, dir)?;
     let mut listing = sort(&names);
-    let is_replacing = |name: &String| name.ends_with(".swap") || name.ends_with(".cleaned");
-    if names.iter().any(is_replacing) || listing.segments.values().any(|files| !files.log) {
+    let is_changing = |name: &String| CHANGING_ENDINGS.iter().any(|ending| name.ends_with(ending));
+    if names.iter().any(is_changing) || listing.segments.values().any(|files| !files.log) {
         // The last process may have ended before it had synced these names. A power loss could take them back,
         // and keep the removals that follow from them.
         env.disk().sync_dir(dir).await?;
