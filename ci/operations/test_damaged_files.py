@@ -137,6 +137,7 @@ def stored(new_broker):
     node = new_broker(OPTIONS, "ottla").start()
     fill(node, [coordinator(node)])
     wait_until((node.data / "cleaner-offset-checkpoint").exists)
+    wait_until((node.data / "compacted-0/partition.producers").exists)
     wait_until(lambda: answers_all(node))
     node.stop()
     return node.data
@@ -157,7 +158,7 @@ def test_each_file_is_of_a_kind_that_is_swept(stored):
 @pytest.mark.parametrize("damage", DAMAGES)
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_start_answers_rightly_or_names_the_file(node, kind, damage):
-    folders = ["__cluster_metadata-0"] if kind == "MetadataSegment" else ["t-0", ".", "__cluster_metadata-0"]
+    folders = ["__cluster_metadata-0"] if kind == "MetadataSegment" else ["t-0", "compacted-0", ".", "__cluster_metadata-0"]
     file = next(file for folder in folders for file in sorted((node.data / folder).glob(KINDS[kind])))
     DAMAGES[damage](file)
 

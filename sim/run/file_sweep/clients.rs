@@ -38,6 +38,8 @@ const TRANSACTIONS: &str = "transactions";
 const COMPACTED: &str = "compacted";
 const TOPICS: [&str; 3] = [TRIMMED, TRANSACTIONS, COMPACTED];
 const GROUP: &str = "readers";
+/// It writes the compacted topic, which then has a copy of its producers.
+const IDEMPOTENT: ProducerId = ProducerId(1_000_000);
 
 /// A segment is closed after a few batches.
 const TOPIC_OPTIONS: [(&str, &str); 3] = [
@@ -137,7 +139,8 @@ impl Clients {
         for nth in round * RECORDS..(round + 1) * RECORDS {
             patiently!(self, self.produce(TRIMMED, nth, None));
             // Only the first keys repeat: replicas differ in how far they have compacted.
-            patiently!(self, self.produce(COMPACTED, nth.max(2), None));
+            let idempotent = Producer { id: IDEMPOTENT, epoch: 0, base_sequence: nth as i32 };
+            patiently!(self, self.produce(COMPACTED, nth.max(2), Some(idempotent)));
 
             let (coordinator, producer) = patiently!(self, self.begin_transaction());
             patiently!(self, self.produce(TRANSACTIONS, nth, Some(producer)));
@@ -232,8 +235,8 @@ impl Clients {
     }
 
     async fn produce(&mut self, name: &str, key: i64, producer: Option<Producer>) -> Called {
-        let options =
-            BatchOptions { producer, transactional: producer.is_some(), ..Default::default() };
+        let transactional = name == TRANSACTIONS;
+        let options = BatchOptions { producer, transactional, ..Default::default() };
         let mut batch = BatchBuilder::new(options);
         batch.push(NewRecord {
             timestamp_ms: self.client.env().clock().wall_ms(),
@@ -246,7 +249,7 @@ impl Clients {
         let partition_data =
             vec![PartitionProduceData { index: 0, records: Some(Records::Bytes(batch.build())) }];
         let request = ProduceRequest {
-            transactional_id: producer.map(|_| Text::new(TRANSACTIONS)),
+            transactional_id: transactional.then(|| Text::new(TRANSACTIONS)),
             acks: -1,
             timeout_ms: 5000,
             topic_data: vec![TopicProduceData {
