@@ -13,6 +13,7 @@ use crate::env::clock::Clock;
 use crate::env::disk::{Disk, File, Open};
 use crate::log::deleted_files;
 use crate::log::read::{LogView, ReadError};
+use crate::log::recovery::listing::remove_if_exists;
 use crate::log::segment::{FILE_KINDS, FileKind, Measured, deleted_segment_path, segment_path};
 use crate::log::segments::Segments;
 use crate::log::write_error::{WriteError, is_out_of_resources};
@@ -148,6 +149,12 @@ impl<E: Env> SegmentDeletion<E> {
         // A power loss may end the deletion at any segment, which then is the first one.
         for &base in self.bases[1..].iter().chain([&self.next]) {
             self.sync_producers(base).await?;
+        }
+
+        // By the old index of a compaction, a start tells a lost segment from one that is deleted here.
+        for &base in &self.bases {
+            let old_index = deleted_segment_path(&self.dir, base, FileKind::Index);
+            remove_if_exists(&self.env, &old_index).map_err(WriteError::of_write)?;
         }
 
         // The next segment may be new, so its name must be durable first. If a power loss kept the renames

@@ -93,11 +93,13 @@ async fn settle_orphans<E: Env>(
     let mut has_orphans = false;
     for (&base, files) in listing.segments.iter().filter(|(_, files)| !files.log) {
         has_orphans = true;
-        let is_explained = listing.is_deleted
-            || names.iter().any(|name| {
-                name.ends_with(".swap")
-                    || with_ending(name, ".deleted").is_some_and(|(deleted, _)| deleted == base)
-            });
+        let has_deleted = |kind: FileKind| {
+            names.iter().any(|name| with_ending(name, ".deleted") == Some((base, kind)))
+        };
+        // A compaction also leaves deleted records beside indexes, but with a deleted index.
+        let is_expired = has_deleted(FileKind::Log) && !has_deleted(FileKind::Index);
+        let is_explained =
+            listing.is_deleted || is_expired || names.iter().any(|name| name.ends_with(".swap"));
         let next = listing.segments.range(base..).find(|(_, files)| files.log);
         let was_durable =
             next.is_some_and(|(next, _)| base.max(durable.start) < durable.end.min(*next));

@@ -8,7 +8,7 @@ use crate::log::epochs::LeaderEpochs;
 use crate::log::read::ReadError;
 use crate::log::recovery::{KnownState, RecoveredLog};
 use crate::log::retention::SegmentSummary;
-use crate::log::segment::{FileKind, segment_path};
+use crate::log::segment::{FileKind, deleted_segment_path, segment_path};
 use crate::log::txn_index::AbortedTxn;
 use crate::log::txn_marker::TxnMarker;
 use crate::types::ProducerIdAndEpoch;
@@ -324,5 +324,19 @@ fn a_synced_end_that_is_lost_with_nothing_intact_behind_it_is_cut() {
         stored.files.iter_mut().rfind(|(path, _)| is_segment(path)).unwrap().1.pop();
 
         assert_eq!(recover(&stored, end).await.unwrap().log.end(), Offset(end.0 - 1));
+    });
+}
+
+#[test]
+fn the_old_files_of_a_compaction_do_not_explain_a_missing_segment() {
+    run(async {
+        let mut stored = Stored::new().await.without("00000.log");
+        let old_file = |kind| (deleted_segment_path(Path::new(DIR), Offset(0), kind), Vec::new());
+
+        stored.files.push(old_file(FileKind::Log));
+        assert!(stored.open(false).await.start() > Offset(0), "retention was interrupted");
+
+        stored.files.push(old_file(FileKind::Index));
+        assert_eq!(stored.open(false).await.start(), Offset(0));
     });
 }
