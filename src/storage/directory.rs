@@ -53,6 +53,8 @@ pub struct LogDirectory {
     /// The high watermarks that the start has read name only synced records. Those of Kafka and
     /// of earlier releases may be further.
     has_synced_high_watermarks: bool,
+    /// Kafka or an earlier release has used the directory before this start.
+    pub(crate) was_foreign: bool,
     written: NodeMutex<Written>,
     /// Held while the offsets of logs are collected, so that older ones cannot replace newer ones.
     gathering: Mutex<()>,
@@ -133,6 +135,8 @@ impl LogDirectory {
 
         let mut opened = LogDirectory::new(env, directory, offsets, metadata_offset);
         opened.has_synced_high_watermarks = !foreign.contains(&OffsetCheckpoint::Replication);
+        opened.was_foreign = foreign.contains(&OffsetCheckpoint::RecoveryPoint)
+            || foreign.contains(&OffsetCheckpoint::Replication);
         opened.written().unwritten = outdated;
         Ok(opened)
     }
@@ -165,6 +169,7 @@ impl LogDirectory {
             flusher,
             metadata_offset,
             has_synced_high_watermarks: false,
+            was_foreign: false,
             written,
             work: Arc::default(),
             gathering: Mutex::default(),

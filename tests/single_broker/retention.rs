@@ -121,6 +121,19 @@ fn retention_replaces_a_missing_snapshot_before_it_deletes_a_producers_batches()
     node.stop().unwrap();
 }
 
+/// Returns the producer of the one batch that the log has had.
+fn write_expire_and_crash(dir: &Path) -> (i64, i16) {
+    let node = Node::start(dir, &[OFTEN]);
+    let mut wire = node.connect();
+    wire.create("t", 1, &[("retention.ms", "1")]);
+    let (id, epoch) = wire.new_producer();
+    wire.produce("t", idempotent(id, epoch, 0, &["once"]));
+
+    eventually("the batch is deleted", || wire.list_offset("t", -2).1 == 1);
+    node.kill();
+    (id, epoch)
+}
+
 #[test]
 fn a_retry_of_a_deleted_batch_is_recognized_whichever_file_of_its_producer_is_damaged() {
     let remove = |path: &Path| std::fs::remove_file(path).unwrap();
@@ -133,14 +146,7 @@ fn a_retry_of_a_deleted_batch_is_recognized_whichever_file_of_its_producer_is_da
     for name in ["00000000000000000001.snapshot", "partition.producers"] {
         for damage in [remove, flip_bit] {
             let dir = tempfile::tempdir().unwrap();
-            let node = Node::start(dir.path(), &[OFTEN]);
-            let mut wire = node.connect();
-            wire.create("t", 1, &[("retention.ms", "1")]);
-            let (id, epoch) = wire.new_producer();
-            wire.produce("t", idempotent(id, epoch, 0, &["once"]));
-            eventually("the batch is deleted", || wire.list_offset("t", -2).1 == 1);
-            node.kill();
-
+            let (id, epoch) = write_expire_and_crash(dir.path());
             damage(&dir.path().join("t-0").join(name));
 
             let node = Node::start(dir.path(), &[]);
@@ -149,4 +155,18 @@ fn a_retry_of_a_deleted_batch_is_recognized_whichever_file_of_its_producer_is_da
             node.stop().unwrap();
         }
     }
+}
+
+#[test]
+fn the_copy_of_the_producers_is_dropped_after_kafka_has_had_the_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let copy = dir.path().join("t-0/partition.producers");
+    write_expire_and_crash(dir.path());
+
+    Node::start(dir.path(), &[]).stop().unwrap();
+    assert!(copy.exists());
+
+    std::fs::write(dir.path().join("recovery-point-offset-checkpoint"), "0\n1\nt 0 1\n").unwrap();
+    Node::start(dir.path(), &[]).stop().unwrap();
+    assert!(!copy.exists());
 }

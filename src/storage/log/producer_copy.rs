@@ -4,7 +4,7 @@
 //! has their sequences and open transactions. So that snapshot is copied before they go.
 //!
 //! The file has the offset (i64), the CRC-32C of those eight bytes, and the snapshot. Kafka and
-//! earlier releases ignore it.
+//! earlier releases ignore it, so a start after one of them removes it.
 //!
 //! **Invariant.** Its offset is not past the end of the log: a truncation or a start removes it then.
 
@@ -12,6 +12,7 @@ use std::io;
 use std::path::Path;
 
 use crate::env::Env;
+use crate::env::disk::Disk;
 use crate::log::atomic_write::{self, write_atomically};
 use crate::log::producer_snapshot;
 use crate::log::producer_state::ProducerStates;
@@ -55,6 +56,10 @@ impl ProducerCopy {
     /// Whether the file may stay in a log that ends at `end`.
     pub(super) async fn is_within<E: Env>(env: &E, dir: &Path, end: Offset) -> io::Result<bool> {
         Ok(ProducerCopy::read(env, dir).await?.is_some_and(|copy| copy.offset <= end))
+    }
+
+    pub(super) fn exists<E: Env>(env: &E, dir: &Path) -> io::Result<bool> {
+        env.disk().exists(&dir.join(PRODUCER_COPY_FILE))
     }
 
     pub(super) fn remove<E: Env>(env: &E, dir: &Path) -> io::Result<()> {

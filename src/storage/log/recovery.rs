@@ -71,6 +71,8 @@ pub(crate) struct KnownState {
     /// The batches below this offset were synced, if not their indexes. Damage there is no torn
     /// write, so it must not cost the intact batches behind it.
     pub synced_end: Offset,
+    /// Kafka or an earlier release has had the log. They truncate it, and leave our own files.
+    pub was_foreign: bool,
 }
 
 pub(crate) struct RecoveredLog<E: Env> {
@@ -152,7 +154,7 @@ impl<E: Env> Log<E> {
         known: CheckpointState,
         now_ms: i64,
     ) -> Result<(Log<E>, RecoveryReport), OpenError> {
-        let known = KnownState { checkpoints: known, synced_end: Offset(0) };
+        let known = KnownState { checkpoints: known, synced_end: Offset(0), was_foreign: false };
         let recovered = Log::recover(env, dir, topic_id, config, known, now_ms).await?;
         Ok((recovered.log, recovered.report))
     }
@@ -163,10 +165,14 @@ impl<E: Env> Log<E> {
         dir: &Path,
         topic_id: TopicId,
         config: Arc<LogConfig>,
-        KnownState { checkpoints: known, synced_end }: KnownState,
+        KnownState { checkpoints: known, synced_end, was_foreign }: KnownState,
         now_ms: i64,
     ) -> Result<RecoveredLog<E>, OpenError> {
         let opening = Opening { env, dir, topic_id, config, known, synced_end, now_ms };
+        if was_foreign {
+            opening.remove_producer_copy().await.map_err(|error| opening.io(error))?;
+        }
+
         let mut corrupt_segments = Vec::new();
         let (mut log, report) = opening.run(&mut corrupt_segments).await?;
         log.assert_nothing_past_end();
@@ -469,8 +475,16 @@ impl<E: Env> Opening<'_, E> {
             return Ok(());
         }
 
-        ProducerCopy::remove(&self.env, self.dir).map_err(failed)?;
-        self.env.disk().sync_dir(self.dir).await.map_err(failed)
+        self.remove_producer_copy().await.map_err(failed)
+    }
+
+    async fn remove_producer_copy(&self) -> io::Result<()> {
+        if !ProducerCopy::exists(&self.env, self.dir)? {
+            return Ok(());
+        }
+
+        ProducerCopy::remove(&self.env, self.dir)?;
+        self.env.disk().sync_dir(self.dir).await
     }
 
     fn remove_snapshot(&self, offset: Offset) -> Result<(), OpenError> {

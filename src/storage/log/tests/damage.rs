@@ -287,7 +287,8 @@ async fn recover(
 ) -> Result<RecoveredLog<MemoryEnv>, OpenError> {
     let env = memory();
     stored.files.iter().for_each(|(path, bytes)| env.disk().put(path, bytes.clone()));
-    let known = KnownState { checkpoints: CheckpointState::default(), synced_end };
+    let known =
+        KnownState { checkpoints: CheckpointState::default(), synced_end, was_foreign: false };
     Log::recover(env, Path::new(DIR), ID, Arc::new(small()), known, 0).await
 }
 
