@@ -50,6 +50,7 @@ pub struct ScanPolicy {
     pub epoch_max: LeaderEpoch,
     /// A wrong checksum below this offset is no torn write.
     pub synced_end: Offset,
+    pub log_start: Offset,
     /// Where the segment after the scanned one begins.
     pub next_base: Option<Offset>,
 }
@@ -153,6 +154,7 @@ pub async fn scan_segment<E: Env>(
                 let expected = if scanner.at() == started_at { None } else { Some(end) };
                 invalid = out_of_place(&batch, base, end)
                     .or_else(|| gap(&batch, expected, trust))
+                    .or_else(|| flipped_base_offset(&batch, end, trust))
                     .or_else(|| older_leader(&batch, epochs, trust));
                 if invalid.is_some() {
                     break;
@@ -480,6 +482,22 @@ fn gap(batch: &BatchHeader, expected: Option<Offset>, trust: ScanPolicy) -> Opti
     let first = batch.base_offset();
     let lost = first > expected && first >= trust.recovery_point && !trust.gaps;
     lost.then(|| format!("a batch at offset {first}, {expected} expected"))
+}
+
+/// No later batch contradicts the base offset of the last one, and no checksum covers it. But
+/// without one flipped bit, this batch would follow at `expected`, and end where the synced ones do.
+fn flipped_base_offset(batch: &BatchHeader, expected: Offset, trust: ScanPolicy) -> Option<String> {
+    let first = batch.base_offset();
+    let is_flipped = (first.0 ^ expected.0).count_ones() == 1
+        && expected.plus(batch.offset_count().into()) == trust.synced_end;
+
+    // A recovery point need not be the end of a batch. It rises with the start of the log, and a
+    // truncation leaves it one below the end.
+    let may_be_compacted =
+        trust.gaps && (trust.synced_end <= trust.log_start || first == expected.plus(1));
+
+    (is_flipped && !may_be_compacted)
+        .then(|| format!("a batch at offset {first}, {expected} expected"))
 }
 
 /// Removed records may appear again after a truncation that was not synced. They have an older leader

@@ -306,6 +306,7 @@ impl<E: Env> Opening<'_, E> {
             gaps: self.has_gaps(),
             epoch_max: self.epoch_max(),
             synced_end: self.synced_end,
+            log_start: self.known.log_start,
             next_base: None,
         };
         let first = all.partition_point(|(base, _)| *base <= point).saturating_sub(1);

@@ -341,3 +341,30 @@ fn the_old_files_of_a_compaction_do_not_explain_a_missing_segment() {
         assert_eq!(stored.open(false).await.start(), Offset(0));
     });
 }
+
+#[test]
+fn a_flipped_base_offset_of_the_last_batch_does_not_pass_for_compaction() {
+    run(async {
+        let env = memory();
+        let config = LogConfig { cleanup_compact: true, ..small() };
+        let (mut log, _) = open(&env, &config, unclean(Offset(0))).await.unwrap();
+        let first = batch(4, 40, 0);
+        append(&mut log, &first);
+        append(&mut log, &batch(1, 10, 0));
+        sync(&mut log).await;
+
+        let path = segment_path(Path::new(DIR), Offset(0), FileKind::Log);
+        let mut bytes = env.disk().contents(&path).unwrap();
+        bytes[first.size_bytes() as usize + 6] ^= 4;
+        env.disk().put(&path, bytes);
+
+        for recovery_point in [Offset(0), Offset(5)] {
+            let checkpoints = unclean(recovery_point);
+            let known = KnownState { checkpoints, synced_end: Offset(5), was_foreign: false };
+            let config = Arc::new(config.clone());
+            let opened = Log::recover(env.clone(), Path::new(DIR), ID, config, known, 0).await;
+
+            assert!(matches!(opened, Err(OpenError::Damaged { at: Offset(4), .. })));
+        }
+    });
+}
