@@ -95,10 +95,16 @@ async fn walk(world: World, seed: u64, shared: Shared) -> Result<(), String> {
 /// The log must lose nothing by that. Returns the step, or `None` without a snapshot.
 fn damage_snapshot(disk: &NodeDisk, prng: &mut Prng) -> Option<String> {
     let mut paths = disk.with_volume(|volume| files_below(volume, Path::new(LOG_DIR)));
+    let has_copy = paths.iter().any(|path| FileKind::of(path) == Some(FileKind::ProducerCopy));
     paths.retain(|path| FileKind::of(path) == Some(FileKind::ProducerSnapshot));
     let path = paths.get(prng.index(paths.len().max(1)))?;
 
-    let damage = *prng.pick(&[FileDamage::FlippedBit, FileDamage::Shortened, FileDamage::Missing]);
+    // Without the copy, a log rightly refuses to give up an unreadable snapshot.
+    let damage = *prng.pick(&FileDamage::ALL);
+    if damage == FileDamage::BadSector && !has_copy {
+        return None;
+    }
+
     disk.damage(path, damage, prng)?;
     Some(format!("{damage:?}: {}", path.display()))
 }

@@ -137,9 +137,16 @@ async fn newest_snapshot<E: Env>(
         };
         let len = file.len()?;
         if len <= SNAPSHOT_BYTES_MAX {
-            let bytes = index::read(&file, 0, len as u32).await.map_err(super::in_file(&path))?;
-            if let Ok(producers) = producer_snapshot::decode(&bytes) {
-                return Ok((producers, snapshots));
+            match index::read(&file, 0, len as u32).await {
+                Ok(bytes) => {
+                    if let Ok(producers) = producer_snapshot::decode(&bytes) {
+                        return Ok((producers, snapshots));
+                    }
+                }
+                Err(error) if is_out_of_resources(&error) || !is_replaceable(view, offset)? => {
+                    return Err(super::in_file(&path)(error));
+                }
+                Err(error) => warn!(path = %path.display(), %error, "unreadable producer snapshot"),
             }
         }
 
@@ -151,6 +158,11 @@ async fn newest_snapshot<E: Env>(
         snapshots.pop();
     }
     Ok((ProducerStates::default(), snapshots))
+}
+
+/// Whether the batches before the snapshot at `offset`, or the copy, still have its producers.
+fn is_replaceable<E: Env>(view: &LogView<E>, offset: Offset) -> io::Result<bool> {
+    Ok(offset != view.segment(0).base || ProducerCopy::exists(&view.env, &view.dir)?)
 }
 
 struct Replay<'a, E: Env> {
