@@ -43,10 +43,10 @@ impl<E: Env> Log<E> {
         &mut self,
         base: Offset,
         producers: &ProducerStates,
-    ) -> io::Result<()> {
-        self.segments.write_snapshot(base, &producer_snapshot::encode(producers))?;
+    ) -> io::Result<FileOf<E>> {
+        let file = self.segments.write_snapshot(base, &producer_snapshot::encode(producers))?;
         self.pending_checkpoint.on_snapshot_rewritten(base);
-        Ok(())
+        Ok(file)
     }
 
     /// Whether the log is empty, and knows nothing of the records before it.

@@ -13,6 +13,7 @@ use crate::directory::offset_checkpoint::CheckpointOffsets;
 use crate::directory::reserve::ReserveUse;
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::disk::File;
 use crate::env::erased::DynEnv;
 use crate::env::probe::Cause;
 use crate::log::LogConfig;
@@ -205,7 +206,7 @@ impl Partition {
             Err(_) => return Ok(()),
         };
         if found.snapshots.last() != Some(&base) {
-            self.rewrite_snapshot(base, &found.producers)?;
+            self.rewrite_snapshot(base, &found.producers).await?;
         }
 
         let dir = self.lock().log.dir().to_owned();
@@ -217,14 +218,14 @@ impl Partition {
         }
     }
 
-    fn rewrite_snapshot(&self, base: Offset, producers: &ProducerStates) -> io::Result<()> {
+    async fn rewrite_snapshot(&self, base: Offset, producers: &ProducerStates) -> io::Result<()> {
         loop {
             let written = self.lock().log.rewrite_snapshot(base, producers);
             match written {
                 Err(error)
                     if self.flusher.reserve().release_if_full(&error, ReserveUse::Essential) => {}
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => return Ok(()),
-                written => return written,
+                written => return self.flusher.check_sync(written?.sync().await),
             }
         }
     }
