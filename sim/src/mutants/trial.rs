@@ -122,11 +122,15 @@ fn fails_anyway(plan: &Plan) -> bool {
     process::run(plan, None, process::limit_of(plan)).is_bad()
 }
 
-/// Walks through all states of a scope, which leaves nothing to luck.
+/// Searches all states of a scope, or takes its seeded walks, which leaves nothing to luck.
 pub fn explore(program: &Program, scope: &str, minutes_max: u64) -> Result<Trial, String> {
     let begun = Instant::now();
     let search = |mut command: Command, limit: &str| -> Result<(bool, String), String> {
-        let arguments = format!("explore --minutes {minutes_max} {scope} {limit}");
+        // The number of walks bounds them, and the sound program takes the same ones.
+        let arguments = match scope.contains("--walks") {
+            true => format!("explore {scope}"),
+            false => format!("explore --minutes {minutes_max} {scope} {limit}"),
+        };
         let output = command.args(arguments.split_whitespace()).output();
         let output = output.map_err(|error| format!("no process: {error}"))?;
         let printed =
