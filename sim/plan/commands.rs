@@ -1,4 +1,4 @@
-//! The commands with which an operator moves replicas during the faults.
+//! The commands with which an operator moves replicas during the faults, and asks about a stop.
 
 use serde::{Deserialize, Serialize};
 
@@ -54,6 +54,10 @@ impl Plan {
             let within_ms = *prng.pick(&[30, 300, 3000, 3000]);
             let what = Move::ByCommand { command, within_ms };
             self.moves.push(PlannedMove { at_ms, topic: 0, partition: 0, what });
+
+            let asked_ms = at_ms + prng.between(0..500);
+            let what = Move::AskToStop;
+            self.moves.push(PlannedMove { at_ms: asked_ms, topic: 0, partition: 0, what });
             at_ms += prng.between(1..3000);
         }
     }

@@ -249,6 +249,8 @@ pub enum Move {
     ToDirectory { second: bool },
     /// Of all partitions. The command is interrupted if it takes longer.
     ByCommand { command: commands::Command, within_ms: u64 },
+    /// `ottla cluster can-stop` for each broker. Its verdicts are judged, and nothing is stopped.
+    AskToStop,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -26,6 +26,7 @@ use super::{Role, Workload};
 use crate::invariants::Invariant::DescriptionsMatchCluster;
 use crate::plan::{DATA_DIR, Move, PlannedMove, SECOND_DIR};
 
+mod can_stop;
 mod commands;
 
 const TIMEOUT_MS: i32 = 5000;
@@ -90,6 +91,7 @@ impl<E: Env> Mover<'_, E> {
             Move::ByCommand { command, within_ms } => {
                 self.command(clock, command, Duration::from_millis(*within_ms)).await;
             }
+            Move::AskToStop => self.ask_to_stop(clock).await,
             Move::Elect => self.elect().await?,
             Move::ToDirectory { second } => {
                 let dir = if *second { SECOND_DIR } else { DATA_DIR };
