@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use ottla::directory::name::TopicPartition;
 use ottla::env::probe::Event;
 use ottla::metadata::image::MetadataImage;
@@ -41,6 +42,7 @@ mod requests;
 mod tests;
 
 const CHECKED: &str = "removals of committed records checked";
+const DAMAGED_OBJECTS: &str = "objects damaged";
 
 pub struct LastCopyChecker {
     world: World,
@@ -150,6 +152,13 @@ impl LastCopyChecker {
         }
 
         self.check(state, id, &dropped, Source::Store { url });
+    }
+
+    /// A fault has damaged the object at `url`, which had these contents.
+    pub fn on_object_damaged(&self, url: String, contents: Bytes) {
+        let state = &mut *self.state();
+        state.stored.originals.entry(url).or_insert(contents);
+        *state.counts.entry(DAMAGED_OBJECTS.to_owned()).or_default() += 1;
     }
 
     /// The first violation so far.

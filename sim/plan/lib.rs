@@ -314,6 +314,11 @@ impl Plan {
             return Err("with `has_no_budget`, give each of the `nodes` one role".to_owned());
         }
 
+        let damages_objects = self.store.as_ref().is_some_and(|store| !store.damages.is_empty());
+        if damages_objects && !self.has_no_budget {
+            return Err("`store.damages` needs `has_no_budget`".to_owned());
+        }
+
         let may_lose_data =
             |node| self.has_no_budget && self.brokers().any(|broker| broker == node);
         for PlannedFault { id, fault, .. } in &self.faults {

@@ -21,13 +21,31 @@ const WITH_OLD_DISKS: f64 = 0.5;
 /// Later copies only take longer to read.
 const COPIED_WITHIN_MS: u64 = 60_000;
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct StorePlan {
     pub faults: Vec<StoreFault>,
     /// Only with a backup.
     pub restore: Option<RestorePlan>,
     #[serde(default)]
     pub old_disks: Option<OldDisksPlan>,
+    /// Only in a plan without a budget.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub damages: Vec<PlannedDamage>,
+}
+
+/// It hits one of the objects that hold records at that time.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PlannedDamage {
+    pub at_ms: u64,
+    pub damage: ObjectDamage,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ObjectDamage {
+    FlippedBit,
+    Shortened,
+    Missing,
 }
 
 /// All disks and the store are copied at two times. After the run, an operator starts from copies that do not fit together.
@@ -134,7 +152,8 @@ impl Plan {
         self.options.insert("object.store.page.segments".to_string(), page_segments);
 
         let old_disks = self.old_disks(&mut prng.fork(1));
-        self.store = Some(StorePlan { faults, restore: has_backup.then_some(restore), old_disks });
+        let restore = has_backup.then_some(restore);
+        self.store = Some(StorePlan { faults, restore, old_disks, damages: Vec::new() });
         // The other drills count on a cluster that is idle, and some change its id.
         let own = Drill::ALL
             .iter()

@@ -46,6 +46,7 @@ use crate::workload::transact::copies;
 use crate::workload::{self, Role, Workload};
 use crate::world::{ClientPanic, Hardware, Kill, Running, World, client_program};
 
+mod damaged_objects;
 mod history_watch;
 mod hooks;
 mod no_budget;
@@ -259,6 +260,7 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     );
     *remains.nemesis.lock().unwrap() = Some(nemesis.clone());
     start_nodes(&world, &plan, &observers, &nemesis);
+    damaged_objects::schedule(&world, &plan, &observers);
     nemesis.run().await;
     if plan.has_no_budget {
         return no_budget::finish(&world, &nemesis, &observers).await;

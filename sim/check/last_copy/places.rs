@@ -20,6 +20,7 @@ use crate::check::state::image::segment_of;
 use crate::disk::removals::is_segment;
 use crate::disk::volume::Volume;
 use crate::plan::{DATA_DIR, SECOND_DIR};
+use crate::store::Objects;
 
 /// The partition that is served from this directory.
 pub fn log_name(dir: &Path) -> Option<TopicPartition> {
@@ -87,6 +88,9 @@ pub fn in_dir(volume: &Volume, dir: &Path, offsets: &Range<Offset>) -> Vec<Batch
 pub struct StoredSegments {
     live: BTreeMap<TopicIdPartition, Vec<StoredSegment>>,
     pages: BTreeMap<ObjectName, Page>,
+    /// The objects that a fault has damaged, as they were before. Local retention may rely on them,
+    /// and a broker that drops one destroys nothing.
+    pub originals: Objects,
 }
 
 struct StoredSegment {
@@ -97,6 +101,13 @@ struct StoredSegment {
 impl StoredSegments {
     /// Follows a change of one object. Returns the former batches of the segments that it concerns.
     pub fn on_changed(&mut self, id: TopicIdPartition, key: Key, store: StoreReader) -> Vec<Batch> {
+        let undamaged = (!self.originals.is_empty()).then(|| {
+            let mut objects = store.0.clone();
+            objects.append(&mut self.originals.clone());
+            objects
+        });
+        let store = undamaged.as_ref().map_or(store, StoreReader);
+
         let live = self.live.entry(id).or_default();
         let listed: Vec<Segment> = match key {
             Key::Manifest(_) => {
@@ -110,8 +121,12 @@ impl StoredSegments {
             !listed.contains(&segment.listed)
                 || segment.listed.objects().any(|object| key == Key::Segment(id, object))
         };
-        let former =
-            live.extract_if(.., is_concerned).flat_map(|segment| segment.batches).collect();
+        let is_intact = |segment: &StoredSegment| {
+            let mut urls = segment.listed.objects().map(|object| Key::Segment(id, object).url());
+            !urls.any(|url| self.originals.contains_key(&url))
+        };
+        let concerned = live.extract_if(.., is_concerned);
+        let former = concerned.filter(is_intact).flat_map(|segment| segment.batches).collect();
 
         for listed in listed {
             if live.iter().all(|segment| segment.listed != listed) {

@@ -17,7 +17,7 @@ use crate::plan::clients::{
     ScheduledSeek, Seek, TopicPlan,
 };
 use crate::plan::fault::{Class, Fault};
-use crate::plan::store::{STORE_URL, StorePlan};
+use crate::plan::store::{ObjectDamage, PlannedDamage, STORE_URL, StorePlan};
 use crate::plan::{Move, NodeRole, Plan, PlannedMove};
 use crate::prng::{Prng, Subsystem};
 use crate::world::Kill;
@@ -93,6 +93,7 @@ impl Plan {
             }
         }
         plan.draw_outages(&mut stream(7));
+        plan.draw_damaged_objects(&mut stream(8));
 
         plan.faults.retain(|planned| planned.at_ms < lasts_ms);
         plan.faults.cold_sort_by_key(|planned| planned.at_ms);
@@ -127,7 +128,7 @@ impl Plan {
             if configs.contains_key(TIERED) {
                 self.options.insert("object.store.url".to_owned(), STORE_URL.to_owned());
                 self.options.insert("remote.log.manager.task.interval.ms".into(), "500".into());
-                self.store = Some(StorePlan { faults: vec![], restore: None, old_disks: None });
+                self.store = Some(StorePlan::default());
             }
 
             let name = format!("orders-{topic}");
@@ -220,6 +221,20 @@ impl Plan {
                 self.moves.push(PlannedMove { at_ms, topic, partition, what });
             }
         }
+    }
+
+    /// Objects go bad while a consumer reads the tiered topic again and again.
+    fn draw_damaged_objects(&mut self, prng: &mut Prng) {
+        let times_ms = self.times(300..3000, prng);
+        let Some(store) = &mut self.store else { return };
+
+        let kinds = [ObjectDamage::FlippedBit, ObjectDamage::Shortened, ObjectDamage::Missing];
+        for at_ms in times_ms {
+            store.damages.push(PlannedDamage { at_ms, damage: *prng.pick(&kinds) });
+        }
+
+        let consumer = rereading_consumer(self.times(1000..4000, prng));
+        self.consumers.push(ConsumerPlan { topics: vec![1], ..consumer });
     }
 
     /// Any node crashes or pauses, also the controller.
