@@ -25,6 +25,7 @@ mod faults;
 pub mod interruptions;
 mod lasting;
 mod no_budget;
+mod options;
 mod overtaken_reads;
 mod partitions;
 mod script;

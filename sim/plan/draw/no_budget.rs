@@ -94,6 +94,7 @@ impl Plan {
         }
         plan.draw_outages(&mut stream(7));
         plan.draw_damaged_objects(&mut stream(8));
+        plan.draw_extreme_options(broker(prng), &mut stream(9));
 
         plan.faults.retain(|planned| planned.at_ms < lasts_ms);
         plan.faults.cold_sort_by_key(|planned| planned.at_ms);

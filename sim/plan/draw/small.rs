@@ -69,6 +69,7 @@ impl Plan {
         plan.draw_features(&|part| stream(part, 0));
         plan.draw_commands(&mut stream(243, 0));
         plan.draw_bounds(&mut stream(210, 0));
+        plan.draw_unnoticed_options(&mut stream(244, 0));
         if let Some(store) = &mut plan.store {
             store.old_disks = None;
             store.restore.take_if(|_| !plan.wanted.contains(&Feature::Backup));
