@@ -386,10 +386,8 @@ impl Storage {
                     warn!(%why, "orphaned log renamed");
                     directory.remove_entries(name);
                     self.remove_stale_entries(directory, name, &path).await?;
-                    directory
-                        .files
-                        .rename_log(name, LogState::Stray)
-                        .map_err(|error| OpenError::Io { dir: path.clone(), error })?;
+                    let renamed = directory.files.rename_log(name, LogState::Stray);
+                    renamed.map_err(|error| OpenError::Io { dir: path.clone(), error })?;
                     known = CheckpointState { synced_by_owner, ..CheckpointState::default() };
                     synced_end = Offset(0);
                     high_watermark = Offset(0);
