@@ -29,7 +29,7 @@ const NEVER_DRAWN: [&str; 7] = [
 ];
 
 /// Clients may notice options with one of these words.
-const NOTICED: [&str; 29] = [
+const NOTICED: [&str; 28] = [
     // They decide which requests are refused.
     "acl",
     "connection",
@@ -41,7 +41,6 @@ const NOTICED: [&str; 29] = [
     "message.",
     "metadata.max.bytes",
     "request.max.bytes",
-    "validation",
     "verification",
     // They are defaults or bounds of what the workloads create.
     "auto.",
