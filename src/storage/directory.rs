@@ -133,10 +133,17 @@ impl LogDirectory {
         let metadata_offset =
             opened.map_err(io_error("read", &path.join(metadata_offset::FILE_NAME)))?;
 
+        let was_foreign = foreign.contains(&OffsetCheckpoint::RecoveryPoint)
+            || foreign.contains(&OffsetCheckpoint::Replication);
+        // The other program may have made later gaps.
+        if was_foreign && !offsets[&OffsetCheckpoint::GapEnd].is_empty() {
+            offsets.insert(OffsetCheckpoint::GapEnd, Arc::default());
+            outdated.insert(OffsetCheckpoint::GapEnd);
+        }
+
         let mut opened = LogDirectory::new(env, directory, offsets, metadata_offset);
         opened.has_synced_high_watermarks = !foreign.contains(&OffsetCheckpoint::Replication);
-        opened.was_foreign = foreign.contains(&OffsetCheckpoint::RecoveryPoint)
-            || foreign.contains(&OffsetCheckpoint::Replication);
+        opened.was_foreign = was_foreign;
         opened.written().unwritten = outdated;
         Ok(opened)
     }
@@ -194,6 +201,7 @@ impl LogDirectory {
             log_start: at(OffsetCheckpoint::LogStart),
             high_watermark: at(OffsetCheckpoint::Replication).unwrap_or_default(),
             cleaned_end: at(OffsetCheckpoint::Cleaner),
+            gap_end: at(OffsetCheckpoint::GapEnd),
         })
     }
 
@@ -254,6 +262,7 @@ impl LogDirectory {
             written.set(OffsetCheckpoint::LogStart, &name, offsets.log_start);
             written.set(OffsetCheckpoint::Replication, &name, Some(offsets.high_watermark));
             written.set(OffsetCheckpoint::Cleaner, &name, offsets.cleaned_end);
+            written.set(OffsetCheckpoint::GapEnd, &name, offsets.gap_end);
         }
     }
 
@@ -382,6 +391,7 @@ mod tests {
             log_start: Some(Offset(offset)),
             high_watermark: Offset(offset),
             cleaned_end: Some(Offset(offset)),
+            gap_end: Some(Offset(offset)),
         };
         directory
             .update_offsets(|| vec![(deleted.clone(), offsets(1)), (kept.clone(), offsets(2))]);

@@ -96,6 +96,9 @@ pub struct Log<E: Env> {
     /// Everything below was cleaned. `None` if the log was never cleaned: then no offsets are missing
     /// between batches, unless the topic is compacted.
     cleaned_end: Option<Offset>,
+    /// No batch that follows a gap ends later. A truncation does not lower this offset, because a
+    /// crash may bring the batches back.
+    gap_end: Option<Offset>,
     /// After a failed write, memory and disk may differ. Then nothing more is appended.
     failed: bool,
 }
@@ -163,12 +166,6 @@ impl<E: Env> Log<E> {
     /// The number of truncations. After another one, a copy may have records that this log has not.
     pub fn truncations(&self) -> u32 {
         self.offsets.truncations()
-    }
-
-    /// The records were copied from a log that was cleaned, so offsets may be missing here, too. Cleaning
-    /// begins again at the start.
-    pub fn on_copied_with_gaps(&mut self) {
-        self.cleaned_end.get_or_insert(self.offsets.start());
     }
 
     /// Takes effect with the next append or retention pass.

@@ -276,6 +276,7 @@ impl Owner {
             durable_end: recovery_point,
             log_start: self.log.start_to_checkpoint().unwrap_or_default(),
             cleaned_end: self.log.cleaned_end(),
+            gap_end: self.log.gap_end(),
             ..CheckpointState::default()
         };
     }
@@ -352,7 +353,7 @@ impl Owner {
             return Ok(());
         };
 
-        self.log.allow_gaps();
+        self.log.allow_gaps(range.end);
         self.write_checkpoint_files(self.log.recovery_point());
         self.shared.lock().list.cleaned_end = stable_end;
 

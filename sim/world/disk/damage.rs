@@ -59,6 +59,7 @@ file_kinds! {
     MetadataSnapshot "*.checkpoint",
     QuorumState "quorum-state",
     ProducerCopy "partition.producers",
+    GapEnds "gap-end-offset-checkpoint",
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -10,6 +10,7 @@ use std::fmt::Write as _;
 
 use super::name::TopicPartition;
 use crate::log::checkpoint_file::{self, FormatError, number};
+use crate::log::recovery::CheckpointState;
 use crate::protocol::records;
 use crate::types::Offset;
 use crate::types::partition_map::PartitionMap;
@@ -29,6 +30,8 @@ pub enum OffsetCheckpoint {
     Replication,
     /// The first offset that was not compacted yet.
     Cleaner,
+    /// No batch that follows a gap ends later. Kafka and earlier releases ignore this file.
+    GapEnd,
 }
 
 /// The checkpoint entries of one log.
@@ -40,14 +43,31 @@ pub struct CheckpointOffsets {
     pub high_watermark: Offset,
     /// `None`: the log never had gaps.
     pub cleaned_end: Option<Offset>,
+    pub gap_end: Option<Offset>,
+}
+
+impl CheckpointOffsets {
+    /// What these entries tell the recovery of a replica after a crash.
+    pub(crate) fn state(&self) -> CheckpointState {
+        CheckpointState {
+            recovery_point: self.recovery_point,
+            durable_end: self.recovery_point,
+            log_start: self.log_start.unwrap_or_default(),
+            is_start_uncommitted: self.log_start > Some(self.high_watermark),
+            cleaned_end: self.cleaned_end,
+            gap_end: self.gap_end,
+            ..CheckpointState::default()
+        }
+    }
 }
 
 impl OffsetCheckpoint {
-    pub const ALL: [OffsetCheckpoint; 4] = [
+    pub const ALL: [OffsetCheckpoint; 5] = [
         OffsetCheckpoint::RecoveryPoint,
         OffsetCheckpoint::LogStart,
         OffsetCheckpoint::Replication,
         OffsetCheckpoint::Cleaner,
+        OffsetCheckpoint::GapEnd,
     ];
 
     /// Two files are stored twice. Without them deleted records would come back, and the gaps of an
@@ -56,7 +76,9 @@ impl OffsetCheckpoint {
         match self {
             OffsetCheckpoint::LogStart => Some("log-start-offset-checkpoint.copy"),
             OffsetCheckpoint::Cleaner => Some("cleaner-offset-checkpoint.copy"),
-            OffsetCheckpoint::RecoveryPoint | OffsetCheckpoint::Replication => None,
+            OffsetCheckpoint::RecoveryPoint
+            | OffsetCheckpoint::Replication
+            | OffsetCheckpoint::GapEnd => None,
         }
     }
 
@@ -66,6 +88,7 @@ impl OffsetCheckpoint {
             OffsetCheckpoint::LogStart => "log-start-offset-checkpoint",
             OffsetCheckpoint::Replication => "replication-offset-checkpoint",
             OffsetCheckpoint::Cleaner => "cleaner-offset-checkpoint",
+            OffsetCheckpoint::GapEnd => "gap-end-offset-checkpoint",
         }
     }
 }

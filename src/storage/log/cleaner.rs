@@ -142,10 +142,17 @@ impl<E: Env> Log<E> {
         DirtySegments { view: self.segments.view(self.end(), [range.first_dirty; 2]), range }
     }
 
-    /// Allows gaps between batches. Returns true if the checkpoint must be written before there are any.
-    pub fn allow_gaps(&mut self) -> bool {
-        let is_new = self.cleaned_end.is_none();
+    /// The entry for `gap-end-offset-checkpoint`. `None` if the log never had gaps.
+    pub fn gap_end(&self) -> Option<Offset> {
+        self.gap_end
+    }
+
+    /// Allows gaps between the batches below `end`. Returns true if the checkpoints must be written
+    /// before there are any.
+    pub fn allow_gaps(&mut self, end: Offset) -> bool {
+        let is_new = self.cleaned_end.is_none() || self.gap_end < Some(end);
         self.cleaned_end.get_or_insert(self.offsets.start());
+        self.gap_end = self.gap_end.max(Some(end));
         is_new
     }
 

@@ -57,6 +57,8 @@ pub struct CheckpointState {
     pub is_start_uncommitted: bool,
     /// From `cleaner-offset-checkpoint`; with an entry, offsets may be missing between batches.
     pub cleaned_end: Option<Offset>,
+    /// From `gap-end-offset-checkpoint`: no batch that follows a gap ends later.
+    pub gap_end: Option<Offset>,
     /// No batch has a later leader epoch. One that says so is damaged there, which its checksum does not cover.
     pub epoch_max: Option<LeaderEpoch>,
     /// The caller opens many logs at once. It syncs the whole directory before and after that, so that no
@@ -165,9 +167,14 @@ impl<E: Env> Log<E> {
         dir: &Path,
         topic_id: TopicId,
         config: Arc<LogConfig>,
-        KnownState { checkpoints: known, synced_end, was_foreign }: KnownState,
+        KnownState { checkpoints: mut known, synced_end, was_foreign }: KnownState,
         now_ms: i64,
     ) -> Result<RecoveredLog<E>, OpenError> {
+        // The entry may be lost, and Kafka's followers copy gaps without any checkpoint.
+        if known.cleaned_end.is_some() || (was_foreign && config.cleanup_compact) {
+            known.gap_end.get_or_insert(UNKNOWN_END);
+        }
+
         let opening = Opening { env, dir, topic_id, config, known, synced_end, now_ms };
         if was_foreign {
             opening.remove_producer_copy().await.map_err(|error| opening.io(error))?;
@@ -403,6 +410,7 @@ impl<E: Env> Opening<'_, E> {
             pending_flush: PendingFlush::recovered(directory, parent),
             pending_checkpoint,
             cleaned_end: self.known.cleaned_end,
+            gap_end: self.known.gap_end.map(|known| if known == UNKNOWN_END { end } else { known }),
             failed: false,
         })
     }
@@ -535,6 +543,7 @@ fn create<E: Env>(
         pending_flush: PendingFlush::created(),
         pending_checkpoint: PendingCheckpoint::created(),
         cleaned_end: None,
+        gap_end: None,
         failed: false,
     })
 }

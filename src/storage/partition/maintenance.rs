@@ -60,6 +60,7 @@ impl Partition {
             log_start,
             high_watermark,
             cleaned_end: state.log.cleaned_end(),
+            gap_end: state.log.gap_end(),
         })
     }
 

@@ -361,13 +361,8 @@ impl Storage {
         let checkpointed = directory.startup_offsets(name).unwrap_or_default();
         let mut known = CheckpointState {
             clean_shutdown: located.clean_shutdown,
-            recovery_point: checkpointed.recovery_point,
-            durable_end: checkpointed.recovery_point,
-            log_start: checkpointed.log_start.unwrap_or_default(),
-            is_start_uncommitted: checkpointed.log_start > Some(checkpointed.high_watermark),
-            cleaned_end: checkpointed.cleaned_end,
-            epoch_max: None,
             synced_by_owner,
+            ..checkpointed.state()
         };
         let mut synced_end = located.synced_end(name);
         let mut high_watermark = checkpointed.high_watermark;

@@ -374,7 +374,7 @@ impl Storage {
         let source = partition.copy_source();
         copy.log.raise_start(source.start);
         if source.is_cleaned {
-            copy.log.on_copied_with_gaps();
+            copy.log.allow_gaps(source.end);
         }
         self.sync(moving, copy).await?;
         partition.wait_until_unused().await;

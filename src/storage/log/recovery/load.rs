@@ -46,6 +46,8 @@ pub struct ScanPolicy {
     pub recovery_point: Offset,
     /// Offsets may be missing between batches.
     pub gaps: bool,
+    /// No batch that follows a gap ends later.
+    pub gap_end: Offset,
     /// Later leader epochs are ignored.
     pub epoch_max: LeaderEpoch,
     /// A wrong checksum below this offset is no torn write.
@@ -154,8 +156,8 @@ pub async fn scan_segment<E: Env>(
                 let expected = if scanner.at() == started_at { None } else { Some(end) };
                 invalid = out_of_place(&batch, base, end)
                     .or_else(|| gap(&batch, expected, trust))
-                    .or_else(|| flipped_base_offset(&batch, end, trust))
-                    .or_else(|| older_leader(&batch, epochs, trust));
+                    .or_else(|| older_leader(&batch, epochs, trust))
+                    .or(flipped_base_offset(&mut scanner, &batch, end, trust).await?);
                 if invalid.is_some() {
                     break;
                 }
@@ -210,6 +212,15 @@ async fn may_await_repair<F: File>(
         return Ok(false);
     }
 
+    Ok(following_offset(scanner, batch, trust).await? == Some(batch.next_offset()))
+}
+
+/// Where the log goes on after the batch at the scanner's position.
+async fn following_offset<F: File>(
+    scanner: &mut BatchScanner<F>,
+    batch: &BatchHeader,
+    trust: ScanPolicy,
+) -> io::Result<Option<Offset>> {
     let position = scanner.at();
     scanner.skip(batch);
     let following = match scanner.header().await? {
@@ -219,7 +230,7 @@ async fn may_await_repair<F: File>(
     };
     scanner.seek(position);
 
-    Ok(following == Some(batch.next_offset()))
+    Ok(following)
 }
 
 /// Reads the epochs, up to `max`, of the batches of a segment that begin below `end`. Another segment begins at
@@ -484,20 +495,24 @@ fn gap(batch: &BatchHeader, expected: Option<Offset>, trust: ScanPolicy) -> Opti
     lost.then(|| format!("a batch at offset {first}, {expected} expected"))
 }
 
-/// No later batch contradicts the base offset of the last one, and no checksum covers it. But
-/// without one flipped bit, this batch would follow at `expected`, and end where the synced ones do.
-fn flipped_base_offset(batch: &BatchHeader, expected: Offset, trust: ScanPolicy) -> Option<String> {
+/// No checksum covers a base offset. So a gap that one flipped bit explains must be confirmed, by a
+/// checkpoint or by what follows the batch.
+async fn flipped_base_offset<F: File>(
+    scanner: &mut BatchScanner<F>,
+    batch: &BatchHeader,
+    expected: Offset,
+    trust: ScanPolicy,
+) -> io::Result<Option<String>> {
     let first = batch.base_offset();
-    let is_flipped = (first.0 ^ expected.0).count_ones() == 1
-        && expected.plus(batch.offset_count().into()) == trust.synced_end;
+    let is_doubtful = (first.0 ^ expected.0).count_ones() == 1
+        && first > expected.max(trust.log_start)
+        && batch.next_offset() > trust.gap_end.max(trust.recovery_point);
+    if !is_doubtful {
+        return Ok(None);
+    }
 
-    // A recovery point need not be the end of a batch. It rises with the start of the log, and a
-    // truncation leaves it one below the end.
-    let may_be_compacted =
-        trust.gaps && (trust.synced_end <= trust.log_start || first == expected.plus(1));
-
-    (is_flipped && !may_be_compacted)
-        .then(|| format!("a batch at offset {first}, {expected} expected"))
+    let is_confirmed = following_offset(scanner, batch, trust).await? >= Some(batch.next_offset());
+    Ok((!is_confirmed).then(|| format!("a batch at offset {first}, {expected} expected")))
 }
 
 /// Removed records may appear again after a truncation that was not synced. They have an older leader

@@ -342,29 +342,57 @@ fn the_old_files_of_a_compaction_do_not_explain_a_missing_segment() {
     });
 }
 
+/// Opens a compacted log of five records after a crash. The last batch was written at offset 4.
+async fn recover_with_last_batch_at(base: i64, known: KnownState) -> Result<Offset, OpenError> {
+    let env = memory();
+    let config = LogConfig { cleanup_compact: true, ..small() };
+    let (mut log, _) = open(&env, &config, unclean(Offset(0))).await.unwrap();
+    let first = batch(4, 40, 0);
+    append(&mut log, &first);
+    append(&mut log, &batch(1, 10, 0));
+    sync(&mut log).await;
+
+    let path = segment_path(Path::new(DIR), Offset(0), FileKind::Log);
+    let mut bytes = env.disk().contents(&path).unwrap();
+    bytes[first.size_bytes() as usize..][..8].copy_from_slice(&base.to_be_bytes());
+    env.disk().put(&path, bytes);
+
+    Ok(Log::recover(env, Path::new(DIR), ID, Arc::new(config), known, 0).await?.log.end())
+}
+
+fn known_state(recovery_point: i64, synced_end: i64, gap_end: Option<i64>) -> KnownState {
+    let gap_end = gap_end.map(Offset);
+    let cleaned_end = gap_end.and(Some(Offset(0)));
+    let checkpoints = CheckpointState { gap_end, cleaned_end, ..unclean(Offset(recovery_point)) };
+    KnownState { checkpoints, synced_end: Offset(synced_end), was_foreign: false }
+}
+
 #[test]
 fn a_flipped_base_offset_of_the_last_batch_does_not_pass_for_compaction() {
     run(async {
-        let env = memory();
-        let config = LogConfig { cleanup_compact: true, ..small() };
-        let (mut log, _) = open(&env, &config, unclean(Offset(0))).await.unwrap();
-        let first = batch(4, 40, 0);
-        append(&mut log, &first);
-        append(&mut log, &batch(1, 10, 0));
-        sync(&mut log).await;
+        for (base, gap_end) in [(5, None), (5, Some(5)), (1028, None), (1028, Some(5))] {
+            for recovery_point in [0, 5] {
+                let synced = known_state(recovery_point, 5, gap_end);
+                let opened = recover_with_last_batch_at(base, synced).await;
+                assert!(matches!(opened, Err(OpenError::Damaged { at: Offset(4), .. })));
+            }
 
-        let path = segment_path(Path::new(DIR), Offset(0), FileKind::Log);
-        let mut bytes = env.disk().contents(&path).unwrap();
-        bytes[first.size_bytes() as usize + 6] ^= 4;
-        env.disk().put(&path, bytes);
+            let may_be_torn = known_state(0, 4, gap_end);
+            assert_eq!(recover_with_last_batch_at(base, may_be_torn).await.unwrap(), Offset(4));
+        }
+    });
+}
 
-        for recovery_point in [Offset(0), Offset(5)] {
-            let checkpoints = unclean(recovery_point);
-            let known = KnownState { checkpoints, synced_end: Offset(5), was_foreign: false };
-            let config = Arc::new(config.clone());
-            let opened = Log::recover(env.clone(), Path::new(DIR), ID, config, known, 0).await;
+#[test]
+fn a_real_gap_before_the_last_batch_does_not_pass_for_a_flipped_bit() {
+    run(async {
+        let recorded = known_state(0, 5, Some(7));
+        let of_kafka = KnownState { was_foreign: true, ..known_state(0, 0, None) };
+        let mut entry_lost = recorded;
+        entry_lost.checkpoints.gap_end = None;
 
-            assert!(matches!(opened, Err(OpenError::Damaged { at: Offset(4), .. })));
+        for known in [recorded, of_kafka, entry_lost] {
+            assert_eq!(recover_with_last_batch_at(6, known).await.unwrap(), Offset(7));
         }
     });
 }
