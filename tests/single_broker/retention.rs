@@ -2,6 +2,9 @@
 
 use std::path::Path;
 
+use ottla::protocol::messages::alter_replica_log_dirs_request::{
+    AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
+};
 use ottla::protocol::records::build::BatchOptions;
 
 use super::harness::calls::{batch_of, idempotent, now_ms, record_at};
@@ -169,4 +172,25 @@ fn the_copy_of_the_producers_is_dropped_after_kafka_has_had_the_log() {
     std::fs::write(dir.path().join("recovery-point-offset-checkpoint"), "0\n1\nt 0 1\n").unwrap();
     Node::start(dir.path(), &[]).stop().unwrap();
     assert!(!copy.exists());
+}
+
+#[test]
+fn a_retry_of_a_deleted_batch_is_recognized_after_a_move_to_another_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let [from, to] = ["a", "b"].map(|name| dir.path().join(name));
+    let (id, epoch) = write_expire_and_crash(&from);
+    let both = format!("{},{}", from.display(), to.display());
+
+    for _ in ["after the move", "after a crash"] {
+        let node = Node::start(&from, &[("log.dirs", &both)]);
+        let mut wire = node.connect();
+        let topics = vec![AlterReplicaLogDirTopic { name: "t".into(), partitions: vec![0] }];
+        let dirs = vec![AlterReplicaLogDir { path: to.display().to_string().into(), topics }];
+        wire.call(&AlterReplicaLogDirsRequest { dirs }, 2);
+        eventually("the log has moved", || !from.join("t-0").exists());
+
+        let retried = wire.produce("t", idempotent(id, epoch, 0, &["once"]));
+        assert_eq!((retried.error_code, retried.base_offset), (0, 0));
+        node.kill();
+    }
 }

@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::io;
 
+use super::producer_copy::ProducerCopy;
 use super::producer_state::ProducerStates;
 use super::read::ReadError;
 use super::recovery::replay::{self, RestoredProducers};
@@ -57,15 +58,15 @@ impl<E: Env> Log<E> {
             && self.pending_checkpoint.snapshots().last() != Some(&end)
     }
 
-    /// The caller syncs the file and its name, and then calls `on_producers_written`.
+    /// Stores the producers at the end of the log, as another replica knows them. The caller syncs
+    /// the file and its name, appends nothing, and then calls `on_producers_written`.
     pub(crate) fn write_producers(&self, snapshot: &[u8]) -> io::Result<FileOf<E>> {
-        assert!(self.lacks_producers(), "no records contradict them");
         self.segments.write_snapshot(self.end(), snapshot)
     }
 
-    pub(crate) fn on_producers_written(&mut self, producers: ProducerStates, file: FileOf<E>) {
-        assert!(self.lacks_producers(), "no records contradict them");
-        self.pending_checkpoint.on_snapshot(self.end(), file);
-        self.producers = producers;
+    pub(crate) fn on_producers_written(&mut self, written: ProducerCopy, file: FileOf<E>) {
+        assert_eq!(written.offset, self.end(), "no later records contradict the producers");
+        self.pending_checkpoint.on_snapshot(written.offset, file);
+        self.producers = written.producers;
     }
 }

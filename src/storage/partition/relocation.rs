@@ -42,6 +42,16 @@ impl Partition {
         }
     }
 
+    /// The start of the last segment that no truncation removes. No cleaning has reached that segment.
+    pub(crate) fn last_committed_base(&self) -> Offset {
+        let state = self.lock();
+        let log = &state.log;
+
+        // After a start the high watermark may be lower than it has been.
+        let committed = state.replica.high_watermark().max(log.cleaned_end().unwrap_or_default());
+        log.segment_of(committed.clamp(log.first_base(), log.end())).0
+    }
+
     /// Reads batches from `from` on, also those that are not committed yet.
     pub async fn read_to_copy(&self, from: Offset) -> io::Result<Bytes> {
         let plan = {

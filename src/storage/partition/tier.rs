@@ -305,7 +305,7 @@ impl Partition {
         let file = written.await.inspect_err(|error| _ = self.flusher.on_error(error, None))?;
         let mut state = self.lock();
         if let Some(file) = file.filter(|_| is_wanted(&state)) {
-            state.log.on_producers_written(copy.producers, file);
+            state.log.on_producers_written(copy, file);
             self.report_installed(&state);
             self.mark_changed(&mut state);
         }

@@ -59,6 +59,8 @@ struct LogCopy {
     log: Log<DynEnv>,
     path: PathBuf,
     source: CopySource,
+    /// Batches below this offset may be missing, so the copy takes the producers of the log here.
+    producers_due: Option<Offset>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -221,13 +223,15 @@ impl Storage {
         );
         // On a full disk the directory may be there without its files.
         let remove = |_: &OpenError| to.files.remove_log_later(path.clone(), Duration::ZERO);
-        let (mut log, _) = opened.await.inspect_err(remove)?;
-        if partition.config().is_tiered() && log.lacks_producers() {
-            copy_producers(moving, &mut log)
-                .await
-                .inspect_err(|_| to.files.remove_log_later(path.clone(), Duration::ZERO))?;
-        }
-        Ok(LogCopy { log, path, source })
+        let (log, _) = opened.await.inspect_err(remove)?;
+
+        // A new replica of a tiered log asks for the producers at its first local batch.
+        let complete_from = match source.is_cleaned && !partition.config().is_tiered() {
+            true => partition.last_committed_base().max(log_start),
+            false => log_start,
+        };
+        let producers_due = Some(complete_from).filter(|offset| *offset > Offset(0));
+        Ok(LogCopy { log, path, source, producers_due })
     }
 
     /// Copies the next records. Returns how many bytes they have; 0 if there are no more.
@@ -239,6 +243,9 @@ impl Storage {
         {
             return Err(MoveError::LogChanged);
         }
+        if copy.producers_due.take_if(|due| *due <= from).is_some() {
+            Box::pin(copy_producers(moving, copy)).await?;
+        }
         let mut bytes = match from < source.end {
             // The log may begin in the middle of its first batch.
             true => moving.partition.read_to_copy(from.max(source.start)).await?,
@@ -247,7 +254,11 @@ impl Storage {
         let (mut batches, len) = (Vec::new(), bytes.len() as u64);
         // The last batch may be incomplete.
         while let Ok(Some(batch)) = Batch::split(&mut bytes) {
+            let is_due = copy.producers_due.is_some_and(|due| due <= batch.next_offset());
             batches.push(batch);
+            if is_due {
+                break;
+            }
         }
         if batches.is_empty() {
             // Damaged records must not be copied for ever, nor offsets be given out a second time.
@@ -430,13 +441,19 @@ impl Storage {
     }
 }
 
-/// The records that only the object store has are not deleted, so their producers may still retry them.
-async fn copy_producers(moving: &LogMove, log: &mut Log<DynEnv>) -> Result<(), MoveError> {
+/// Producers may still retry the batches that retention or compaction has removed from the disk.
+async fn copy_producers(moving: &LogMove, copy: &mut LogCopy) -> Result<(), MoveError> {
+    let log = &mut copy.log;
     let snapshot = moving.partition.producers_at(log.end()).await;
-    let snapshot = snapshot.ok_or_else(|| match moving.partition.log_start() > log.end() {
-        true => MoveError::LogChanged,
-        false => io::Error::other("its producers cannot be read").into(),
-    })?;
+
+    let source = moving.partition.copy_source();
+    if source.truncations != copy.source.truncations
+        || source.start > log.end().max(copy.source.start)
+    {
+        return Err(MoveError::LogChanged);
+    }
+
+    let snapshot = snapshot.ok_or_else(|| io::Error::other("its producers cannot be read"))?;
     let file = log.write_producers(&snapshot)?;
     moving
         .to
@@ -450,6 +467,6 @@ async fn copy_producers(moving: &LogMove, log: &mut Log<DynEnv>) -> Result<(), M
         .inspect_err(|error| _ = moving.to.flusher.on_error(error, None))
         .map_err(WriteError::into_io)?;
 
-    log.on_producers_written(copy.producers, file);
+    log.on_producers_written(copy, file);
     Ok(())
 }
