@@ -143,10 +143,12 @@ async fn newest_snapshot<E: Env>(
                         return Ok((producers, snapshots));
                     }
                 }
-                Err(error) if is_out_of_resources(&error) || !is_replaceable(view, offset)? => {
-                    return Err(super::in_file(&path)(error));
+                Err(error) => {
+                    if is_out_of_resources(&error) || !is_replaceable(view, offset).await? {
+                        return Err(super::in_file(&path)(error));
+                    }
+                    warn!(path = %path.display(), %error, "unreadable producer snapshot");
                 }
-                Err(error) => warn!(path = %path.display(), %error, "unreadable producer snapshot"),
             }
         }
 
@@ -161,8 +163,13 @@ async fn newest_snapshot<E: Env>(
 }
 
 /// Whether the batches before the snapshot at `offset`, or the copy, still have its producers.
-fn is_replaceable<E: Env>(view: &LogView<E>, offset: Offset) -> io::Result<bool> {
-    Ok(offset != view.segment(0).base || ProducerCopy::exists(&view.env, &view.dir)?)
+async fn is_replaceable<E: Env>(view: &LogView<E>, offset: Offset) -> io::Result<bool> {
+    if offset != view.segment(0).base {
+        return Ok(true);
+    }
+
+    let copy = ProducerCopy::read(&view.env, &view.dir).await?;
+    Ok(copy.is_some_and(|copy| copy.offset >= offset))
 }
 
 struct Replay<'a, E: Env> {
