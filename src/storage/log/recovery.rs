@@ -6,6 +6,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ottla_base::warn;
+
 use self::listing::LogFiles;
 use self::load::LoadedSegment;
 use self::replay::{ReplayRange, RestoredProducers};
@@ -20,7 +22,7 @@ use crate::log::epochs::{LeaderEpochs, StaleLeaderEpoch};
 use crate::log::offsets::LogOffsets;
 use crate::log::partition_metadata::{self, PARTITION_METADATA_FILE};
 use crate::log::pending_flush::PendingFlush;
-use crate::log::producer_copy::ProducerCopy;
+use crate::log::producer_copy::{PRODUCER_COPY_FILE, ProducerCopy};
 use crate::log::producer_state::ProducerStates;
 use crate::log::read::{ReadError, ignore_unreadable};
 use crate::log::segment::{ClosedSegment, FileKind, segment_path};
@@ -477,12 +479,18 @@ impl<E: Env> Opening<'_, E> {
     /// Removes a copy that is past `end`, or may be, before other records take those offsets.
     async fn check_producer_copy(&self, listing: &LogFiles, end: Offset) -> Result<(), OpenError> {
         let failed = |error: io::Error| self.io(error);
-        if !listing.has_producer_copy
-            || ProducerCopy::is_within(&self.env, self.dir, end).await.map_err(failed)?
-        {
+        if !listing.has_producer_copy {
             return Ok(());
         }
 
+        match ProducerCopy::read(&self.env, self.dir).await.map_err(failed)? {
+            Some(copy) if copy.offset <= end => return Ok(()),
+            Some(_) => {}
+            None => {
+                let path = self.dir.join(PRODUCER_COPY_FILE);
+                warn!(path = %path.display(), "corrupt copy of a producer snapshot removed");
+            }
+        }
         self.remove_producer_copy().await.map_err(failed)
     }
 
