@@ -575,6 +575,7 @@ impl<E: Env> Log<E> {
         self.segments.delete_before(deletion.next());
         self.pending_checkpoint.on_snapshots_deleted(deletion.bases());
         self.raise_start(deletion.next());
+        assert!(self.first_base() <= self.start(), "a deletion leaves the segment of the start");
     }
 
     /// Prepares the removal of all records from `to` on. `None` if there are none, or if all records must

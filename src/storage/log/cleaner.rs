@@ -164,6 +164,9 @@ impl<E: Env> Log<E> {
         now_ms: i64,
     ) -> LogCleaning<E> {
         assert!(self.cleaned_end.is_some(), "the checkpoint speaks of gaps before there are any");
+        assert!(self.gap_end >= Some(range.end), "the checkpoint says how far the gaps reach");
+        assert!(range.end <= self.segments.active().base(), "only closed segments are cleaned");
+
         LogCleaning {
             view: self.segments.view(self.end(), [range.first_dirty; 2]),
             config: self.config.clone(),

@@ -359,6 +359,7 @@ impl<E: Env> Segments<E> {
     /// To be called when the segment `by` has replaced the segments `old`.
     pub fn replace(&mut self, old: &[Offset], by: ClosedSegment) {
         assert!(self.has_closed(old), "only what is there is replaced");
+        assert_eq!(by.base, old[0], "a swap moves the start of no segment");
         let closed = Arc::make_mut(&mut self.closed);
         let from = closed.partition_point(|closed| closed.base < by.base);
         closed.splice(from..from + old.len(), [by]);
