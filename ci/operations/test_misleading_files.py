@@ -119,3 +119,14 @@ def test_a_corrupt_copy_of_the_producers_is_named_when_it_is_removed(node):
     assert committed_records(node) == list(range(len(KEYS)))
     assert str(copy) in node.log.read_text()
     assert not copy.exists()
+
+
+def test_the_checkpoints_of_an_idle_directory_get_their_checksums(node):
+    node.stop()
+    files = [node.data / f"{kind}-offset-checkpoint" for kind in ("replication", "recovery-point")]
+    for file in files:
+        file.write_text(f"0\n1\nt 0 {len(KEYS)}\n")
+
+    node.start()
+    node.stop()
+    assert all("#crc32c" in file.read_text() for file in files)

@@ -135,6 +135,8 @@ impl LogDirectory {
 
         let was_foreign = foreign.contains(&OffsetCheckpoint::RecoveryPoint)
             || foreign.contains(&OffsetCheckpoint::Replication);
+        // Otherwise the files of an idle directory would never get their checksums.
+        outdated.extend(&foreign);
         // The other program may have made later gaps.
         if was_foreign && !offsets[&OffsetCheckpoint::GapEnd].is_empty() {
             offsets.insert(OffsetCheckpoint::GapEnd, Arc::default());
