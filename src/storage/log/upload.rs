@@ -58,8 +58,8 @@ impl<E: Env> Log<E> {
             && self.pending_checkpoint.snapshots().last() != Some(&end)
     }
 
-    /// Stores the producers at the end of the log, as another replica knows them. The caller syncs
-    /// the file and its name, appends nothing, and then calls `on_producers_written`.
+    /// Stores the producers at the end of the log, as another replica knows them. The caller calls
+    /// `on_producers_written`, and makes the file and its name durable, before it appends.
     pub(crate) fn write_producers(&self, snapshot: &[u8]) -> io::Result<FileOf<E>> {
         self.segments.write_snapshot(self.end(), snapshot)
     }

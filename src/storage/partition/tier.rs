@@ -16,7 +16,9 @@ use crate::env::disk::{Disk, File};
 use crate::env::erased::DynEnv;
 use crate::log::deletion::SegmentDeletion;
 use crate::log::producer_copy::ProducerCopy;
+use crate::log::producer_state::ProducerStates;
 use crate::log::read::OffsetOutOfRange;
+use crate::log::read::ReadError;
 use crate::log::write_error::WriteError;
 use crate::log::{LogConfig, producer_snapshot, retention};
 use crate::partition::fetch::{FetchError, FetchParams};
@@ -263,6 +265,14 @@ impl Partition {
 
     /// `None` if the disk does not have this offset.
     pub async fn producers_at(&self, offset: Offset) -> Option<Vec<u8>> {
+        Some(producer_snapshot::encode(&self.read_producers(offset).await?.ok()?))
+    }
+
+    /// As `producers_at`, with the cause if the batches cannot be replayed.
+    pub(crate) async fn read_producers(
+        &self,
+        offset: Offset,
+    ) -> Option<Result<ProducerStates, ReadError>> {
         let _stays = self.hold_directory()?;
         let _alone = self.hold_segments().await;
         let reading = {
@@ -271,7 +281,7 @@ impl Partition {
                 && (state.log.first_base()..=state.log.end()).contains(&offset);
             has_it.then(|| state.log.producers_at(offset))?
         };
-        reading.await.ok().map(|it| producer_snapshot::encode(&it.producers))
+        Some(reading.await.map(|restored| restored.producers))
     }
 
     /// They are durable before the first record is appended. After an earlier crash the log lacks them again.

@@ -21,15 +21,12 @@ use ottla_base::{info, warn};
 use crate::directory::LogDirectory;
 use crate::directory::name::{LogState, TopicPartition};
 use crate::env::clock::Clock;
-use crate::env::disk::{Disk, File};
+use crate::env::disk::Disk;
 use crate::env::erased::DynEnv;
 use crate::env::{Branches, Env};
 use crate::log::Log;
 use crate::log::append::AppendError;
-use crate::log::producer_copy::ProducerCopy;
-use crate::log::producer_snapshot;
 use crate::log::recovery::{CheckpointState, OpenError};
-use crate::log::write_error::WriteError;
 use crate::partition::Partition;
 use crate::partition::maintenance::log_config;
 use crate::partition::relocation::CopySource;
@@ -41,6 +38,8 @@ use crate::storage::{Change, Storage};
 use crate::types::bound::{Bound, Work};
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{LeaderEpoch, Offset, TopicIdPartition, Uuid};
+
+mod producers;
 
 /// The pause while a partition is truncated, or its in-sync set changes.
 const BUSY_BACKOFF: Duration = Duration::from_millis(100);
@@ -244,7 +243,7 @@ impl Storage {
             return Err(MoveError::LogChanged);
         }
         if copy.producers_due.take_if(|due| *due <= from).is_some() {
-            Box::pin(copy_producers(moving, copy)).await?;
+            Box::pin(producers::hand_over(moving, copy)).await?;
         }
         let mut bytes = match from < source.end {
             // The log may begin in the middle of its first batch.
@@ -439,34 +438,4 @@ impl Storage {
         self.host(key, HostedPartition { partition, directory: directory.clone() }, name);
         self.report(Change::Moved(name));
     }
-}
-
-/// Producers may still retry the batches that retention or compaction has removed from the disk.
-async fn copy_producers(moving: &LogMove, copy: &mut LogCopy) -> Result<(), MoveError> {
-    let log = &mut copy.log;
-    let snapshot = moving.partition.producers_at(log.end()).await;
-
-    let source = moving.partition.copy_source();
-    if source.truncations != copy.source.truncations
-        || source.start > log.end().max(copy.source.start)
-    {
-        return Err(MoveError::LogChanged);
-    }
-
-    let snapshot = snapshot.ok_or_else(|| io::Error::other("its producers cannot be read"))?;
-    let file = log.write_producers(&snapshot)?;
-    moving
-        .to
-        .flusher
-        .check_sync(file.sync().await.and(log.env().disk().sync_dir(log.dir()).await))?;
-
-    let producers = producer_snapshot::decode(&snapshot).expect("it was just encoded");
-    let copy = ProducerCopy { offset: log.end(), producers };
-    let stored = copy.store(log.env(), log.dir()).await;
-    stored
-        .inspect_err(|error| _ = moving.to.flusher.on_error(error, None))
-        .map_err(WriteError::into_io)?;
-
-    log.on_producers_written(copy, file);
-    Ok(())
 }
