@@ -7,7 +7,7 @@ use crate::protocol::wire::{Request, Text};
 
 /// With its type of key in FindCoordinator.
 #[derive(Clone, Copy)]
-pub(super) enum Coordinators {
+pub enum Coordinators {
     Groups = 0,
     Transactions = 1,
 }
