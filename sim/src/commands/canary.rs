@@ -13,6 +13,9 @@ pub fn run(arguments: &Arguments) -> i32 {
     if arguments.no_budget {
         return super::complain("a canary must not lose records: leave out --no-budget");
     }
+    if arguments.nodes.is_some_and(|nodes| nodes > 1) {
+        eprintln!("a canary runs on one node, because replicas would make up for its disk");
+    }
     let arguments = Arguments { keep_going: true, ..arguments.clone() };
     // Several nodes have copies, and make good what one disk loses.
     let lying = |seed| Plan { canary: true, ..Plan::draw(seed, arguments.time * 1000) };
