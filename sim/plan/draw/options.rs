@@ -16,7 +16,7 @@ use crate::plan::Plan;
 use crate::prng::Prng;
 
 /// Options with one of these words are never drawn.
-const NEVER_DRAWN: [&str; 7] = [
+const NEVER_DRAWN: [&str; 8] = [
     // They say what a node or a cluster is.
     "node.id",
     "restore.",
@@ -26,6 +26,8 @@ const NEVER_DRAWN: [&str; 7] = [
     "log.flush.interval",
     "unclean.",
     "quarantine",
+    // With 1 ms a broker never registers, and the run gets no topics.
+    "quorum.request.timeout",
 ];
 
 /// Clients may notice options with one of these words.
