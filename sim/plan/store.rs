@@ -38,6 +38,9 @@ pub struct StorePlan {
 pub struct PlannedDamage {
     pub at_ms: u64,
     pub damage: ObjectDamage,
+    /// It hits a manifest instead.
+    #[serde(default)]
+    pub hits_manifest: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

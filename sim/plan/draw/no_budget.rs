@@ -231,7 +231,8 @@ impl Plan {
 
         let kinds = [ObjectDamage::FlippedBit, ObjectDamage::Shortened, ObjectDamage::Missing];
         for at_ms in times_ms {
-            store.damages.push(PlannedDamage { at_ms, damage: *prng.pick(&kinds) });
+            let damage = *prng.pick(&kinds);
+            store.damages.push(PlannedDamage { at_ms, damage, hits_manifest: prng.happens(0.3) });
         }
 
         let consumer = rereading_consumer(self.times(1000..4000, prng));

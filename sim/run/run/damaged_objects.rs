@@ -18,33 +18,44 @@ struct DamagedObject {
 }
 
 pub(super) fn schedule(world: &World, plan: &Plan, observers: &Observers) {
-    for &PlannedDamage { at_ms, damage } in plan.store.iter().flat_map(|store| &store.damages) {
+    for &planned in plan.store.iter().flat_map(|store| &store.damages) {
+        let PlannedDamage { at_ms, damage, hits_manifest } = planned;
         let mut prng = Prng::stream(plan.seed, Subsystem::Store, 1, at_ms);
         let last_copy = observers.last_copy.clone();
         let struck = world.clone();
 
         world.scheduler.run_after(Duration::from_millis(at_ms), move || {
-            let hit = struck.store.with_objects(|objects| damage_one(objects, damage, &mut prng));
+            let hit = struck.store.with_objects(|objects| damage_one(objects, planned, &mut prng));
             let Some(DamagedObject { url, original }) = hit else { return };
 
             struck.record("nemesis", format!("{damage:?} in {url}"));
-            last_copy.on_object_damaged(url, original);
+            // The segments of a lost manifest are intact, so the next manifest must still list them.
+            if !hits_manifest {
+                last_copy.on_object_damaged(url, original);
+            }
         });
     }
 }
 
-/// `None` if the store has no records yet.
-fn damage_one(objects: &mut Objects, how: ObjectDamage, prng: &mut Prng) -> Option<DamagedObject> {
-    let has_records = |(url, bytes): &(&String, &Bytes)| {
-        matches!(Key::parse(url), Some(Key::Segment(..))) && !bytes.is_empty()
+/// `None` if the store has no such object yet.
+fn damage_one(
+    objects: &mut Objects,
+    planned: PlannedDamage,
+    prng: &mut Prng,
+) -> Option<DamagedObject> {
+    let fits = |(url, bytes): &(&String, &Bytes)| match Key::parse(url) {
+        _ if bytes.is_empty() => false,
+        Some(Key::Segment(..)) => !planned.hits_manifest,
+        Some(Key::Manifest(_)) => planned.hits_manifest,
+        _ => false,
     };
-    let fitting = Vec::from_iter(objects.iter().filter(has_records));
+    let fitting = Vec::from_iter(objects.iter().filter(fits));
     let url = fitting.get(prng.index(fitting.len().max(1)))?.0.clone();
 
     let original = objects.remove(&url).expect("it was just listed");
     let mut bytes = original.to_vec();
     let at = prng.index(bytes.len());
-    match how {
+    match planned.damage {
         ObjectDamage::FlippedBit => bytes[at] ^= 1 << prng.index(8),
         ObjectDamage::Shortened => bytes.truncate(at),
         ObjectDamage::Missing => return Some(DamagedObject { url, original }),
