@@ -25,6 +25,11 @@ pub enum Command {
     Balance,
     CancelMoves,
     AwaitMoves,
+    /// Moves the broker's replicas away under a throttle, and unregisters it if it is fenced soon
+    /// afterwards. It registers again by itself.
+    Drain {
+        node: usize,
+    },
 }
 
 impl Plan {
@@ -45,10 +50,11 @@ impl Plan {
             let first = prng.index(brokers.len());
             brokers.rotate_left(first);
 
-            let command = match prng.index(6) {
+            let command = match prng.index(8) {
                 0 => Command::Balance,
                 1 => Command::CancelMoves,
                 2 => Command::AwaitMoves,
+                3 | 4 => Command::Drain { node: brokers[0] },
                 _ => Command::Reassign { brokers },
             };
             let within_ms = *prng.pick(&[30, 300, 3000, 3000]);

@@ -1,30 +1,42 @@
-//! The code of `ottla cluster reassign`, `balance` and `moves`, during the faults. It moves the
-//! partitions of all topics, also those of the coordinators.
+//! The code of `ottla cluster reassign`, `balance`, `moves` and `decommission`, during the faults.
+//! It moves the partitions of all topics, also those of the coordinators.
 //!
 //! A command may fail or be interrupted at any step. But if it would exit with 0, the committed
 //! metadata must have all its moves (`DescriptionsMatchCluster`).
 
 use std::collections::BTreeSet;
+use std::ops::Bound;
 use std::time::Duration;
 
 use ottla::admin::cluster::Partition;
+use ottla::admin::options::{self, Changes, Resource};
 use ottla::admin::reassignment::file::Assignment;
 use ottla::admin::reassignment::layout::{Balanced, Layout};
 use ottla::admin::reassignment::running::Running;
 use ottla::admin::reassignment::throttle::Rates;
-use ottla::admin::reassignment::{self, Move, Report};
+use ottla::admin::reassignment::{self, Move, Report, removal};
 use ottla::admin::{Admin, Error};
 use ottla::env::Env;
 use ottla::env::clock::Clock;
+use ottla::metadata::image::MetadataImage;
+use ottla::types::NodeId;
 use ottla::types::cold::ColdCollect;
 
 use super::Mover;
 use crate::invariants::Invariant::DescriptionsMatchCluster;
 use crate::plan::commands::Command;
+use crate::workload::RETRY;
+use crate::world::id_of;
+
+const CORDON: &str = "cordoned.log.dirs";
+
+/// An interrupted drain leaves its throttle behind, and followers must still catch up.
+const DRAIN_BYTES_PER_SECOND: i64 = 1 << 20;
 
 impl<E: Env> Mover<'_, E> {
     pub(super) async fn command(&mut self, clock: &E::Clock, command: &Command, limit: Duration) {
         let admin = Admin::new(&self.client);
+        let before = self.workload.harness.committed_image();
         let mut report = Report::default();
         let outcome = clock.timeout(limit, Box::pin(carry_out(&admin, command, &mut report))).await;
 
@@ -33,6 +45,13 @@ impl<E: Env> Mover<'_, E> {
                 self.workload
                     .note(self.name, format!("{command:?} has made {} moves", moves.len()));
                 moves.iter().for_each(|done| self.check_done(done));
+
+                if let Command::Drain { node } = *command {
+                    self.check_drained(&before, id_of(node));
+                    let _interrupted = clock
+                        .timeout(limit, Box::pin(self.decommission(&admin, id_of(node))))
+                        .await;
+                }
             }
             Ok(outcome) => {
                 let why = format!("{:?} {:?}", outcome.err(), report.refusals.first());
@@ -40,6 +59,35 @@ impl<E: Env> Mover<'_, E> {
             }
             Err(_) => self.workload.note(self.name, format!("{command:?} is interrupted")),
         }
+
+        if let Command::Drain { node } = *command {
+            Box::pin(lift_cordon(&admin, node)).await;
+        }
+    }
+
+    /// A topic may have been created between the plan and the cordon, so only older ones count.
+    fn check_drained(&self, before: &MetadataImage, broker: NodeId) {
+        let image = self.workload.harness.committed_image();
+        for topic in before.topics_by_name(Bound::Unbounded) {
+            let mut partitions =
+                (0..topic.partition_count()).filter_map(|index| image.partition(topic.id, index));
+            if let Some(left) = partitions.find(|partition| partition.replicas.contains(&broker)) {
+                let evidence = format!(
+                    "broker {} counts as drained, with {left:?} of {}",
+                    broker.0, topic.name
+                );
+                self.workload.broken(DescriptionsMatchCluster, evidence);
+            }
+        }
+    }
+
+    async fn decommission(&self, admin: &Admin, NodeId(id): NodeId) {
+        while removal::fenced_broker(admin, id).await.is_err() {
+            admin.sleep(RETRY).await;
+        }
+
+        let outcome = removal::decommission(admin, id).await.map(drop);
+        self.workload.note(self.name, format!("decommissions broker {id}: {outcome:?}"));
     }
 
     fn check_done(&self, done: &Move) {
@@ -54,6 +102,14 @@ impl<E: Env> Mover<'_, E> {
             let evidence = format!("a command says that {done:?} is done, with {partition:?}");
             self.workload.broken(DescriptionsMatchCluster, evidence);
         }
+    }
+}
+
+/// Later moves and new topics need all brokers.
+async fn lift_cordon(admin: &Admin, node: usize) {
+    let changes = Changes::from([(CORDON.to_owned(), None)]);
+    while options::alter(admin, &Resource::Broker(id_of(node).0), &changes).await.is_err() {
+        admin.sleep(RETRY).await;
     }
 }
 
@@ -73,6 +129,7 @@ async fn carry_out(
             reassignment::finish(admin, &running.changes, None, report).await?;
             return Ok(running.changes);
         }
+        Command::Drain { node } => Layout::read(admin).await?.drain(&[id_of(*node).0])?,
         Command::Balance => {
             let layout = Layout::read(admin).await?;
             let all: BTreeSet<_> = layout.partitions.iter().map(Partition::id).cold_collect();
@@ -88,8 +145,9 @@ async fn carry_out(
         }
     };
 
-    let unthrottled = Rates::of(&plan.changes, None);
-    plan.start(admin, unthrottled, report).await?;
-    plan.follow(admin, unthrottled, None, report).await?;
+    let throttle = matches!(command, Command::Drain { .. }).then_some(DRAIN_BYTES_PER_SECOND);
+    let rates = Rates::of(&plan.changes, throttle);
+    plan.start(admin, rates, report).await?;
+    plan.follow(admin, rates, None, report).await?;
     Ok(plan.changes)
 }
