@@ -1,17 +1,13 @@
 //! Every response of every node has only error codes that the clients of its version know (`ErrorCodesKnown`).
 //! The response is read by the schema, so no field is left out.
 
-use std::sync::LazyLock;
-
 use ottla::api::error::versions::is_known;
 use ottla::protocol::api::ApiKey;
 use ottla::protocol::error::ErrorCode;
 
 use crate::check::{Invariant, Violation};
-use crate::fields::Tables;
 use crate::fields::walk::walk;
-
-static TABLES: LazyLock<Tables> = LazyLock::new(Tables::read);
+use crate::messages::{TABLES, after_tags};
 
 /// Checks a response, from the end of its correlation id on. Returns whether it has an error, and `None` if it
 /// is no response of this API and version.
@@ -43,21 +39,6 @@ pub fn check(api: ApiKey, version: i16, response: &[u8]) -> Option<Result<bool, 
         }
     }
     Some(Ok(!errors.is_empty()))
-}
-
-/// Skips the tagged fields of a header.
-fn after_tags(mut bytes: &[u8]) -> Option<&[u8]> {
-    for _ in 0..varint(&mut bytes)? {
-        let (_tag, size) = (varint(&mut bytes)?, varint(&mut bytes)?);
-        bytes = bytes.get(size..)?;
-    }
-    Some(bytes)
-}
-
-fn varint(bytes: &mut &[u8]) -> Option<usize> {
-    let (number, rest) = bytes.split_at(bytes.iter().take(5).position(|byte| *byte < 0x80)? + 1);
-    *bytes = rest;
-    Some(number.iter().rev().fold(0, |sum, byte| sum << 7 | usize::from(byte & 0x7f)))
 }
 
 #[cfg(test)]

@@ -26,6 +26,7 @@ pub mod failed_syncs;
 pub mod history;
 pub mod last_copy;
 pub mod latency;
+pub mod messages;
 pub mod objects;
 pub mod small_files;
 pub mod state;

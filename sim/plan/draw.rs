@@ -218,6 +218,7 @@ impl Plan {
         }
         faults::add_lateness(&mut stream(242), &mut self);
         self.draw_features(stream);
+        faults::add_refused_requests(&mut stream(245), &mut self);
         self
     }
 
@@ -302,6 +303,7 @@ impl Plan {
             monitor: None,
             schemas: None,
             audits: 0,
+            operations: vec![],
             has_proxy: false,
             has_no_budget: false,
             faults: vec![],

@@ -104,6 +104,16 @@ pub enum Fault {
         node: usize,
         ms: u64,
     },
+    /// Members and producers of this node's coordinators also go on with their earlier epochs.
+    StaleClients {
+        node: usize,
+        ms: u64,
+    },
+    /// Some requests that the node receives also come from a user who lacks one of their rights.
+    OneRightLess {
+        node: usize,
+        ms: u64,
+    },
     DiskSlow {
         node: usize,
         slowness: u32,
@@ -353,6 +363,8 @@ impl Fault {
             | Fault::Hold { .. }
             | Fault::Sever { .. }
             | Fault::Echo { .. }
+            | Fault::StaleClients { .. }
+            | Fault::OneRightLess { .. }
             | Fault::Forget { .. } => Class::Connections,
             Fault::Cut { .. } | Fault::ConnectsHang { .. } => Class::Partition,
             Fault::SlowLink { .. } => Class::SlowLinks,
@@ -380,6 +392,8 @@ impl Fault {
             | Fault::ThreadsStall { ms, .. }
             | Fault::LateTasks { ms, .. }
             | Fault::Echo { ms, .. }
+            | Fault::StaleClients { ms, .. }
+            | Fault::OneRightLess { ms, .. }
             | Fault::DiskSlow { ms, .. }
             | Fault::DiskFull { ms, .. }
             | Fault::FewFiles { ms, .. }
@@ -422,6 +436,8 @@ impl Fault {
             | Fault::ThreadsStall { node, .. }
             | Fault::LateTasks { node, .. }
             | Fault::Echo { node, .. }
+            | Fault::StaleClients { node, .. }
+            | Fault::OneRightLess { node, .. }
             | Fault::DiskSlow { node, .. }
             | Fault::DiskError { node, .. }
             | Fault::DiskFull { node, .. }

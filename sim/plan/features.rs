@@ -38,7 +38,7 @@ impl Plan {
         match feature {
             Feature::Tiers => self.topics.iter().any(|topic| topic.configs.contains_key(TIERED)),
             Feature::Backup => self.has_backup(),
-            Feature::Logins => self.is_secured(),
+            Feature::Logins => self.has_users(),
             Feature::Queues => self.queue.is_some(),
             Feature::Streams => self.streams.is_some(),
             Feature::Transactions => !self.transactors.is_empty(),

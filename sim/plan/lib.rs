@@ -46,7 +46,9 @@ pub mod features;
 pub mod library;
 pub mod logins;
 pub mod monitor;
+pub mod operations;
 pub mod queue;
+pub mod rights;
 pub mod schemas;
 pub mod store;
 pub mod streams;
@@ -150,6 +152,9 @@ pub struct Plan {
     /// Partitions that move to other brokers, in the order of `at_ms`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub moves: Vec<PlannedMove>,
+    /// An operator runs these commands one after the other. The nodes have an authorizer then.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub operations: Vec<operations::PlannedOperation>,
     /// When faults are over these nodes are healed, and must be enough; none stands for all. The
     /// others stay as they are until the clients are served again.
     #[serde(default)]
@@ -300,10 +305,16 @@ impl Plan {
     fn check_lateness(&self) -> Result<(), String> {
         let count = self.nodes.len();
         for PlannedFault { id, fault, .. } in &self.faults {
-            if let Fault::Echo { node, .. } | Fault::LateTasks { node, .. } = *fault
+            if let Fault::Echo { node, .. }
+            | Fault::StaleClients { node, .. }
+            | Fault::OneRightLess { node, .. }
+            | Fault::LateTasks { node, .. } = *fault
                 && node >= count
             {
                 return Err(format!("fault {id} has the `node` {node}; use one below {count}"));
+            }
+            if matches!(fault, Fault::OneRightLess { .. }) && self.logins.is_none() {
+                return Err(format!("fault {id} needs `logins`"));
             }
         }
         Ok(())
@@ -424,7 +435,7 @@ impl Plan {
         let others = others + self.queue_clients() + usize::from(self.library().is_some());
         let others = others + usize::from(self.logins.is_some());
         let others = others + usize::from(self.audits > 0) + usize::from(self.monitor.is_some());
-        let others = others + self.schema_clients();
+        let others = others + self.schema_clients() + usize::from(!self.operations.is_empty());
         nodes.len() + producers.len() + consumers.len() + admins.len() + others + 1
     }
 }

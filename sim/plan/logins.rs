@@ -78,6 +78,10 @@ impl LoginPlan {
 impl Plan {
     /// Whether the nodes have an authorizer, and a listener with logins.
     pub fn is_secured(&self) -> bool {
+        self.has_users() || !self.operations.is_empty()
+    }
+
+    pub(super) fn has_users(&self) -> bool {
         !self.tenants.is_empty() || self.logins.is_some()
     }
 

@@ -114,9 +114,10 @@ fn start_reloads(
 }
 
 /// On top of `SECURITY_OPTIONS`. Nodes must be super users, because they meet before any ACL is loaded.
-fn login_options(logins: &LoginPlan) -> [(&'static str, String); 7] {
+fn login_options(plan: &Plan, logins: &LoginPlan) -> [(&'static str, String); 7] {
     let module = "org.apache.kafka.common.security.plain.PlainLoginModule";
-    let accounts = USERS.map(|user| format!(r#"user_{user}="{user}""#)).join(" ");
+    let users = USERS.map(str::to_owned).into_iter().chain(plan.denied_users().into_keys());
+    let accounts = Vec::from_iter(users.map(|user| format!(r#"user_{user}="{user}""#))).join(" ");
     let protocols = "PLAINTEXT:PLAINTEXT,CONTROLLER:SASL_PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT";
     [
         ("listener.security.protocol.map", protocols.to_string()),
@@ -171,7 +172,7 @@ pub fn settings(plan: &Plan, host: usize) -> Result<StartupConfig, String> {
             advertised.push(format!("SASL_PLAINTEXT://{}:{LOGIN_PORT}", address_of(host)));
         }
     }
-    for (name, value) in plan.logins.iter().flat_map(login_options) {
+    for (name, value) in plan.logins.iter().flat_map(|logins| login_options(plan, logins)) {
         set(name, &value);
     }
     set("node.id", &(host + 1).to_string());

@@ -12,6 +12,7 @@ use std::time::Duration;
 use ottla::types::Offset;
 use ottla::types::cold::ColdCollect;
 
+use self::copies::{CopyKind, Copying};
 use crate::budget::{Budget, Copies, Partition};
 use crate::check::damage::recovery_point;
 use crate::check::state::image::{segment_path, segments};
@@ -30,9 +31,12 @@ use crate::triggers::Window;
 use crate::world::{Kill, World};
 
 mod addresses;
+pub mod copies;
 pub mod echo;
 mod files;
+mod rights;
 mod rollback;
+mod stale;
 
 const METADATA_LOG: &str = "__cluster_metadata-0";
 const METADATA_OFFSET: &str = "metadata-offset-checkpoint";
@@ -60,7 +64,9 @@ struct Progress {
     healed: bool,
     /// The nodes that had the roles.
     numberings: BTreeMap<Roles, Vec<usize>>,
-    echoing: BTreeMap<usize, echo::Echoing>,
+    /// By kind and node.
+    copying: BTreeMap<(CopyKind, usize), Copying>,
+    past_requests: stale::PastRequests,
 }
 
 impl Nemesis {
@@ -259,7 +265,9 @@ impl Nemesis {
             Fault::Sever { host, after_bytes } => {
                 network.cut_one(host, after_bytes as usize, &mut prng);
             }
-            Fault::Echo { node, ms } => self.begin_echoes(node, ms, prng),
+            Fault::Echo { node, ms } => self.begin_copies(CopyKind::Echo, node, ms, prng),
+            Fault::StaleClients { node, ms } => self.begin_copies(CopyKind::Stale, node, ms, prng),
+            Fault::OneRightLess { node, ms } => self.begin_copies(CopyKind::Denied, node, ms, prng),
             Fault::Forget { host } => network.forget_one(host, &mut prng),
             Fault::Cut { from, to, port, ms } => trouble(from, to, LinkFault::Cut { port }, ms),
             Fault::ConnectsHang { from, to, ms } => trouble(from, to, LinkFault::ConnectsHang, ms),

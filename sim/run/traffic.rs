@@ -1,6 +1,6 @@
 //! Watches the connections that nodes accept, of clients and of other nodes. It has every response checked,
 //! and opens the windows in which a node has received a change, or a retry of one. It also shows each
-//! request to the nemesis, which may echo it.
+//! request to the nemesis, which may copy it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -12,11 +12,13 @@ use ottla::protocol::records::crc;
 
 use crate::check::error_codes;
 use crate::check::last_copy::LastCopyChecker;
+use crate::check::messages::CLIENT_ID_AT;
 use crate::fields::tap::next_frame;
 use crate::invariants::{Invariant, Violation};
 use crate::nemesis::Nemesis;
+use crate::nemesis::copies::Received;
 use crate::nemesis::echo::{Condition, Echo};
-use crate::net::{SharedWatcher, Watcher, Watchers};
+use crate::net::{SharedWatcher, Watcher, Watchers, host_of};
 use crate::triggers::{Triggers, Window};
 
 /// Requests that change something. Others are repeated all the time.
@@ -47,8 +49,6 @@ const CHANGES: [ApiKey; 22] = [
 
 /// Changes that are remembered. A retry seldom comes later.
 const REMEMBERED_MAX: usize = 4096;
-/// The length, the API, the version and the correlation id.
-const CLIENT_ID_AT: usize = 12;
 
 /// Of all nodes, because a retry may go to another one.
 #[derive(Clone, Default)]
@@ -89,6 +89,8 @@ struct Request {
     change: Option<Change>,
     /// It is sent if the response has no error.
     echo: Option<Echo>,
+    /// `None` for a copy that the nemesis has sent.
+    received: Option<Received>,
 }
 
 impl Traffic {
@@ -138,8 +140,15 @@ impl Watcher for WatchedConnection {
             if let Some(change) = request.change {
                 self.on_change(change);
             }
-            if let Some((nemesis, to)) = self.traffic.nemesis.as_ref().zip(self.echo_to) {
-                request.echo = nemesis.draw_echo(to, request.api, &frame);
+            if let Some((nemesis, to)) = self.traffic.nemesis.as_ref().zip(self.echo_to)
+                && let Some(node) = host_of(to.ip(), 0)
+            {
+                let Request { api, version, .. } = request;
+                let received = Received { node, to, api, version, frame: frame.into() };
+                nemesis.copy_without_right(&received);
+
+                request.echo = nemesis.draw_echo(&received);
+                request.received = Some(received);
                 self.send(request.echo.take_if(|echo| echo.condition == Condition::Always));
             }
             self.requests.push_back(request);
@@ -180,7 +189,7 @@ impl WatchedConnection {
 
     fn on_response(&mut self, frame: &[u8]) -> Result<(), Violation> {
         let mut unreadable = None;
-        while let Some(Request { api, version, correlation, change, echo }) =
+        while let Some(Request { api, version, correlation, change, echo, received }) =
             self.requests.pop_front()
         {
             let Some(response) = frame[4..].strip_prefix(&correlation) else { continue };
@@ -192,6 +201,9 @@ impl WatchedConnection {
             let has_error = checked?;
             if !has_error {
                 self.send(echo);
+                if let Some((nemesis, received)) = self.traffic.nemesis.as_ref().zip(received) {
+                    nemesis.copy_stale_requests(&received);
+                }
             } else if let Some(change) = change {
                 self.traffic.changes().received.insert(change, None);
             }
@@ -207,7 +219,14 @@ fn parse(frame: &[u8]) -> Option<Request> {
     let [_, _, _, _, api_high, api_low, high, low, correlation @ ..] = *header;
     let api = Api::find(i16::from_be_bytes([api_high, api_low]))?.key;
     let change = CHANGES.contains(&api).then(|| (api, crc(0, rest)));
-    Some(Request { api, version: i16::from_be_bytes([high, low]), correlation, change, echo: None })
+    Some(Request {
+        api,
+        version: i16::from_be_bytes([high, low]),
+        correlation,
+        change,
+        echo: None,
+        received: None,
+    })
 }
 
 #[cfg(test)]

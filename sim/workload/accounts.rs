@@ -5,6 +5,7 @@
 
 use std::sync::atomic::Ordering;
 
+use ottla::admin::Admin;
 use ottla::client::security::ClientSecurity;
 use ottla::client::{CallError, Client, check_error_code};
 use ottla::env::Env;
@@ -24,6 +25,7 @@ use super::{RETRY, Role, Workload};
 use crate::history::HistoryEvent;
 use crate::plan::logins::{LoginPlan, QuotaLevel};
 use crate::plan::queue;
+use crate::plan::rights::DeniedUser;
 use crate::plan::tenants::GUARDED_TOPIC;
 
 /// If a fault keeps the rights from a broker for longer, the clients of this run do not log in.
@@ -94,6 +96,12 @@ pub async fn create<E: Env>(client: &mut Client<E>, workload: &Workload, name: &
     let env = client.env().clone();
     while let Err(error) = grant(client, plan).await {
         workload.back_off(&env, name, &error).await;
+    }
+
+    let of_denied =
+        Vec::from_iter(workload.plan.denied_users().values().flat_map(DeniedUser::acls));
+    while ottla::admin::acls::create(&Admin::new(client), &of_denied).await.is_err() {
+        env.clock().sleep(RETRY).await;
     }
 
     let harness = &workload.harness;

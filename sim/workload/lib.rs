@@ -52,11 +52,12 @@ mod http;
 mod inspect;
 mod last_reader;
 mod library;
-mod member;
+pub mod member;
 mod metered;
 mod model;
 mod monitor;
 mod mover;
+mod operator;
 mod prepare;
 mod produce;
 pub mod queue;
@@ -94,6 +95,8 @@ pub enum Role {
     VoterAdmin,
     /// Moves partitions to other brokers.
     Mover,
+    /// Runs the code of the commands, and judges their successes.
+    Operator,
     /// Of a group whose coordinator assigns the partitions.
     ConsumerMember(usize),
     /// Keeps a table in a compacted topic.
@@ -145,6 +148,7 @@ impl fmt::Display for Role {
             Role::VoterAdmin => f.write_str("voter-admin"),
             Role::Committer => f.write_str("committer"),
             Role::Mover => f.write_str("mover"),
+            Role::Operator => f.write_str("commands"),
             Role::Metered => f.write_str("metered"),
             Role::ConsumerMember(index) => write!(f, "consumer-member-{index}"),
             Role::Table(index) => write!(f, "table-{index}"),
@@ -197,6 +201,7 @@ pub fn roles(plan: &Plan) -> Vec<Role> {
     let later = later.chain((plan.audits > 0).then_some(Role::Auditor));
     let later = later.chain(plan.monitor.as_ref().map(|_| Role::Monitor));
     let later = later.chain((0..plan.schema_clients()).map(Role::SchemaClient));
+    let later = later.chain((!plan.operations.is_empty()).then_some(Role::Operator));
     producers.chain(consumers).chain(others).chain(later).collect()
 }
 
@@ -243,6 +248,7 @@ async fn run_role(env: DynEnv, workload: Arc<Workload>, role: Role) {
         Role::QueueWorker(index) => {
             Box::pin(queue::worker::run(&env, &workload, &name, index)).await
         }
+        Role::Operator => Box::pin(operator::run(&env, &workload, &name)).await,
         Role::Library => library::run(env, workload.clone()).await,
         Role::Auditor => Box::pin(auditor::run(&env, &workload, &name)).await,
         Role::Monitor => Box::pin(monitor::run(&env, &workload, &name)).await,

@@ -29,7 +29,7 @@ use crate::invariants::causes::Standing;
 use crate::invariants::fatal_errors::{self, Instance, MemberKind};
 use crate::plan::clients::{Interruption, MemberPlan};
 
-const GROUP: &str = "members";
+pub const GROUP: &str = "members";
 
 pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, index: usize) {
     workload.wait_for_topics(env).await;

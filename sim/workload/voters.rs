@@ -2,9 +2,13 @@
 
 use std::time::Duration;
 
+use ottla::admin::survey::Survey;
+use ottla::admin::voters::Voter;
+use ottla::admin::{Admin, Error};
 use ottla::client::{CallError, Client, check_error_code};
 use ottla::env::Env;
 use ottla::env::clock::Clock;
+use ottla::protocol::messages::add_raft_voter_request::Listener;
 use ottla::protocol::messages::describe_quorum_request::{
     DescribeQuorumRequest, PartitionData, TopicData,
 };
@@ -13,6 +17,9 @@ use ottla::protocol::messages::remove_raft_voter_request::RemoveRaftVoterRequest
 use ottla::protocol::wire::Text;
 
 use super::Workload;
+use crate::net::address_of;
+use crate::plan::CONTROLLER_PORT;
+use crate::world::id_of;
 
 /// With fewer voters none is removed: the others may be down for long.
 const VOTERS_MIN: usize = 3;
@@ -25,11 +32,29 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str) {
         if workload.is_healed() {
             return;
         }
+        if !workload.plan.operations.is_empty() {
+            let outcome = Box::pin(remove_and_add(&Admin::new(&client), change.node)).await;
+            workload.note(name, format!("removes and adds voter {}: {outcome:?}", change.node));
+            continue;
+        }
         match remove(&mut client, change.node as i32 + 1).await {
             Ok(code) => workload.note(name, format!("takes the vote of {}: {code:?}", change.node)),
             Err(error) => workload.back_off(env, name, &error).await,
         }
     }
+}
+
+/// The code of the commands. The second one races with the controller's own request for a vote.
+async fn remove_and_add(admin: &Admin, node: usize) -> Result<(), Error> {
+    let id = id_of(node).0;
+    let survey = Survey::take(admin).await?;
+    if survey.voters().len() >= VOTERS_MIN {
+        Voter::removable(&survey, id)?.remove(admin).await?;
+    }
+
+    let host = address_of(node).to_string().into();
+    let listeners = vec![Listener { name: "CONTROLLER".into(), host, port: CONTROLLER_PORT }];
+    Voter::addable(&Survey::take(admin).await?, id)?.add(admin, listeners).await
 }
 
 /// The quorum, as its leader describes it.

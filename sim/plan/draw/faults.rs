@@ -13,6 +13,7 @@ use crate::disk::device::StalledCalls;
 use crate::disk::faults::Fault as DiskFault;
 use crate::disk::power_loss::SurvivingWrites;
 use crate::plan::fault::{Class, Damage, Fault, PlannedFault, Repair, Trigger};
+use crate::plan::features::Feature;
 use crate::plan::{CONTROLLER_PORT, EARLY_SNAPSHOTS, Plan};
 use crate::prng::Prng;
 use crate::triggers::LONG_WORK;
@@ -135,9 +136,34 @@ pub fn add_every_second(prng: &mut Prng, plan: &mut Plan) {
     add(plan, added);
 }
 
-/// Adds late tasks and late requests to some plans, from the first of their other faults on.
+/// Adds late tasks and late requests to some plans.
 pub fn add_lateness(prng: &mut Prng, plan: &mut Plan) {
     const SHARE: f64 = 0.4;
+
+    if prng.happens(SHARE) {
+        add_on_all_nodes(plan, |node, ms| Fault::LateTasks { node, ms });
+    }
+    if prng.happens(SHARE) {
+        add_on_all_nodes(plan, |node, ms| Fault::Echo { node, ms });
+    }
+}
+
+/// Adds requests that the nodes must refuse to most plans that have the clients for them.
+pub fn add_refused_requests(prng: &mut Prng, plan: &mut Plan) {
+    const SHARE: f64 = 0.7;
+    const WITH_EPOCHS: [Feature; 4] =
+        [Feature::Groups, Feature::Transactions, Feature::Queues, Feature::Streams];
+
+    if prng.happens(SHARE) && WITH_EPOCHS.into_iter().any(|feature| plan.has(feature)) {
+        add_on_all_nodes(plan, |node, ms| Fault::StaleClients { node, ms });
+    }
+    if prng.happens(SHARE) && plan.logins.is_some() {
+        add_on_all_nodes(plan, |node, ms| Fault::OneRightLess { node, ms });
+    }
+}
+
+/// Keeps a fault going from the first of the plan's other faults on.
+fn add_on_all_nodes(plan: &mut Plan, kind: fn(usize, u64) -> Fault) {
     /// Each fault strikes other kinds of tasks, and counts the requests anew.
     const LASTS_MS: u64 = 10_000;
 
@@ -146,13 +172,9 @@ pub fn add_lateness(prng: &mut Prng, plan: &mut Plan) {
     let end_ms = plan.faults.iter().find(is_lasting).map_or(plan.lasts_ms, |last| last.at_ms);
     let Some(first) = plan.faults.first().filter(|_| !plan.keeps_brokers_healthy()) else { return };
 
-    let kinds: [fn(usize, u64) -> Fault; 2] =
-        [|node, ms| Fault::LateTasks { node, ms }, |node, ms| Fault::Echo { node, ms }];
     let mut drawn = FaultDraw { plan, faults: vec![] };
-    for kind in kinds.into_iter().filter(|_| prng.happens(SHARE)) {
-        for at_ms in (first.at_ms..end_ms).step_by(LASTS_MS as usize) {
-            (0..plan.nodes.len()).for_each(|node| drawn.push(at_ms, None, kind(node, LASTS_MS)));
-        }
+    for at_ms in (first.at_ms..end_ms).step_by(LASTS_MS as usize) {
+        (0..plan.nodes.len()).for_each(|node| drawn.push(at_ms, None, kind(node, LASTS_MS)));
     }
 
     let added = drawn.faults;

@@ -67,6 +67,8 @@ impl Plan {
 
         plan.draw_disk_health(&mut stream(140, 0));
         plan.draw_features(&|part| stream(part, 0));
+        faults::add_refused_requests(&mut stream(245, 0), &mut plan);
+        plan.draw_operations(&mut stream(246, 0));
         plan.draw_commands(&mut stream(243, 0));
         plan.draw_bounds(&mut stream(210, 0));
         plan.draw_unnoticed_options(&mut stream(244, 0));

@@ -3,12 +3,9 @@
 //! A real node meets this when a request is delayed, and its sender has retried it and gone on. Every
 //! API is echoed unless `condition` says why the protocol cannot bear that.
 
-use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
 use std::time::Duration;
 
-use bytes::Bytes;
 use ottla::env::net::{Conn, Net};
 use ottla::protocol::api::ApiKey;
 use ottla::protocol::frame::RequestFrame;
@@ -19,14 +16,10 @@ use ottla::protocol::wire::Records;
 use tokio::io::AsyncWriteExt;
 
 use super::Nemesis;
-use crate::net::{SimNet, host_of};
+use super::copies::{CopyKind, Received};
+use crate::net::SimNet;
 use crate::plan::Plan;
-use crate::prng::Prng;
 use crate::world::World;
-
-/// So many requests of each API are echoed, and ever fewer of the later ones. Otherwise nearly all
-/// echoes would be fetches.
-const CERTAIN_ECHOES: f64 = 5.0;
 
 /// The node may give a request up when its connection closes.
 const CONNECTION_LIFE: Duration = Duration::from_millis(500);
@@ -34,19 +27,9 @@ const CONNECTION_LIFE: Duration = Duration::from_millis(500);
 /// The first version of EndTxn that belongs to transaction version 2.
 const END_TXN_WITH_OWN_EPOCH: i16 = 5;
 
-/// A fault that is under way on one node.
-pub(super) struct Echoing {
-    until: Duration,
-    prng: Prng,
-    received: BTreeMap<ApiKey, u32>,
-}
-
 pub struct Echo {
     pub condition: Condition,
-    node: usize,
-    to: SocketAddr,
-    api: ApiKey,
-    frame: Bytes,
+    request: Received,
     after_ms: u64,
 }
 
@@ -58,46 +41,35 @@ pub enum Condition {
 }
 
 impl Nemesis {
-    pub(super) fn begin_echoes(&self, node: usize, ms: u64, prng: Prng) {
-        let until = self.world.now() + Duration::from_millis(ms);
-        let echoing = Echoing { until, prng, received: BTreeMap::new() };
-        self.progress.lock().unwrap().echoing.insert(node, echoing);
-    }
-
-    /// To be called for each request that has arrived at the address `to`.
-    pub fn draw_echo(&self, to: SocketAddr, api: ApiKey, frame: &[u8]) -> Option<Echo> {
-        let node = host_of(to.ip(), 0)?;
+    /// To be called for each request that has arrived.
+    pub fn draw_echo(&self, request: &Received) -> Option<Echo> {
         let mut progress = self.progress.lock().unwrap();
-        let fault =
-            progress.echoing.get_mut(&node).filter(|fault| self.world.now() < fault.until)?;
-
-        let received = fault.received.entry(api).or_default();
-        *received += 1;
-        if !fault.prng.happens(CERTAIN_ECHOES / f64::from(*received)) {
+        let fault = progress.copying.get_mut(&(CopyKind::Echo, request.node))?;
+        if !fault.picks(request.api, self.world.now()) {
             return None;
         }
 
-        let frame = Bytes::copy_from_slice(frame);
-        let condition = condition(RequestFrame::decode(frame.slice(4..)).ok()?, &self.plan)?;
+        let condition =
+            condition(RequestFrame::decode(request.frame.slice(4..)).ok()?, &self.plan)?;
         let after_ms_max = *fault.prng.pick(&[10, 1000, 3000, 10_000]);
         let after_ms = fault.prng.between(0..after_ms_max);
-        Some(Echo { condition, node, to, api, frame, after_ms })
+        Some(Echo { condition, request: request.clone(), after_ms })
     }
 
     pub fn send_later(&self, echo: Echo) {
         self.run_after(echo.after_ms, move |world| {
-            let Echo { api, after_ms, node, .. } = echo;
+            let Echo { request: Received { api, node, .. }, after_ms, .. } = echo;
             world
                 .record("nemesis", format!("node {node} gets its {api} again after {after_ms} ms"));
 
             // Nobody waits for the result: the node may be down.
-            madsim::task::spawn(send(world.clone(), echo));
+            madsim::task::spawn(send(world.clone(), echo.request));
         });
     }
 }
 
 /// The echo comes from the node's own host, so it also arrives when its sender has died.
-async fn send(world: World, echo: Echo) -> io::Result<()> {
+async fn send(world: World, echo: Received) -> io::Result<()> {
     let connection = SimNet::new(&world.network, echo.node).connect(echo.to).await?;
     let (_reader, mut writer) = connection.split();
 

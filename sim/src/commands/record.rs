@@ -153,6 +153,7 @@ fn plan(arguments: &Arguments) -> Arc<Plan> {
     plan.faults.clear();
     plan.voter_changes.clear();
     plan.moves.clear();
+    plan.operations.clear();
     if !arguments.groups {
         plan.members.clear();
         plan.committer.clear();

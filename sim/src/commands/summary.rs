@@ -14,6 +14,7 @@ use crate::plan::bounds;
 use crate::plan::draw::interruptions::INTERRUPTED_EVERY;
 use crate::plan::fault::Class;
 use crate::plan::features::Feature;
+use crate::plan::operations;
 use crate::run::Report;
 use crate::triggers::Milestone;
 use ottla::types::cold::ColdCollect;
@@ -131,7 +132,9 @@ pub fn never_reached(reports: &[Report], mix: Mix) -> Vec<String> {
     }
     let branches = bounds::coverage(&BTreeMap::new());
     let needs_branches = mix == Mix::Whole && large_plans >= SEEDS_THAT_TAKE_ALL_BRANCHES;
-    let is_due = |name| needs_branches || !branches.contains_key(name);
+    // Only small worlds have an operator, and some mixes have no small worlds.
+    let is_rare = |name: &String| branches.contains_key(name) || name.contains(operations::LABEL);
+    let is_due = |name| needs_branches || !is_rare(name);
     let missed = reached.iter().filter(|(name, count)| **count == 0 && is_due(*name));
     missed.map(|(name, _)| name.clone()).collect()
 }

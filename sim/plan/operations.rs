@@ -1,0 +1,78 @@
+//! The commands that an operator runs during the faults. Those that move replicas are in `commands`.
+
+use clap::ValueEnum;
+use ottla::config::schemas;
+use serde::{Deserialize, Serialize};
+
+use super::Plan;
+use crate::prng::Prng;
+
+/// The label of each operation begins with this.
+pub const LABEL: &str = "operator, ";
+
+/// Of the small worlds without a feature.
+const WITH_OPERATOR: f64 = 0.4;
+const OPERATIONS_MAX: u64 = 200;
+const PAUSE_MS_MAX: u64 = 800;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+#[serde(rename_all = "snake_case")]
+pub enum Operation {
+    CreateTopic,
+    AlterOptions,
+    CreateAcls,
+    DeleteAcls,
+    AlterQuota,
+    SetPassword,
+    DeleteUser,
+    ResetOffsets,
+    DeleteOffsets,
+    DeleteGroup,
+    RemoveMember,
+    AbortTransaction,
+    AbortHanging,
+    RegisterSchema,
+    SetLevel,
+    DeleteSubject,
+    ImportSchemas,
+    AdoptSchemas,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PlannedOperation {
+    pub after_ms: u64,
+    pub operation: Operation,
+    /// The command is interrupted if it takes longer.
+    pub within_ms: u64,
+}
+
+impl Operation {
+    pub fn all() -> &'static [Operation] {
+        Operation::value_variants()
+    }
+
+    /// A batch counts under this name how often a success was judged.
+    pub fn label(self) -> String {
+        format!("{LABEL}{self:?}")
+    }
+}
+
+impl Plan {
+    pub(super) fn draw_operations(&mut self, prng: &mut Prng) {
+        if !self.wanted.is_empty() || !prng.happens(WITH_OPERATOR) {
+            return;
+        }
+
+        self.draw_transaction_options(prng);
+        let replicas = self.brokers().count().to_string();
+        self.options.insert(schemas::REPLICATION_FACTOR.to_owned(), replicas);
+
+        for _ in 0..OPERATIONS_MAX.min(2 * self.lasts_ms / PAUSE_MS_MAX) {
+            self.operations.push(PlannedOperation {
+                after_ms: prng.between(0..PAUSE_MS_MAX),
+                operation: *prng.pick(Operation::all()),
+                within_ms: *prng.pick(&[10, 5000, 5000, 5000]),
+            });
+        }
+    }
+}

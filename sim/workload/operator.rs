@@ -1,0 +1,182 @@
+//! An operator who runs the code of the commands during the faults.
+//!
+//! A command may fail, or be interrupted at any step. But if it would exit with 0, its work must be
+//! done, at once and after all faults (`DescriptionsMatchCluster`). Each command gets a resource of
+//! its own, so no late request of another one can undo that work.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ottla::admin::topics::{Creation, NewTopic};
+use ottla::admin::{Admin, Error, Limits};
+use ottla::client::shared::SharedClient;
+use ottla::env::Env;
+use ottla::env::clock::Clock;
+use ottla::env::erased::{Boxed, DynEnv};
+use ottla::metadata::image::MetadataImage;
+use ottla::protocol::error::ErrorCode;
+
+use super::{RETRY, Workload};
+use crate::history::HistoryEvent;
+use crate::invariants::Invariant::DescriptionsMatchCluster;
+use crate::plan::operations::{Operation, PlannedOperation};
+
+mod coordinators;
+mod metadata;
+mod registry;
+#[cfg(test)]
+mod tests;
+
+/// The groups and transactions use this topic, which has one partition.
+const TOPIC: &str = "commanded";
+
+/// A slower request may have been forwarded twice, and the first copy may still arrive.
+const SET_UP_TIME_MAX: Duration = Duration::from_millis(400);
+
+/// What one command works with.
+#[derive(Clone)]
+struct Case {
+    /// The name of its topic, user, group, transaction or subject.
+    name: String,
+    number: i32,
+    admin: Admin,
+    /// Creates what the command changes. It retries nothing, so a success leaves no request behind.
+    set_up: Admin,
+}
+
+/// Finds out whether the work of a command is done.
+enum Proof {
+    Metadata(fn(&Case, &MetadataImage) -> bool),
+    Asked(fn(&Case) -> Boxed<'_, Result<bool, Error>>),
+    /// The command had to make a decision, and the operator knows the right one.
+    Verdict {
+        is_right: bool,
+    },
+}
+
+struct Success {
+    operation: Operation,
+    case: Case,
+    proof: Proof,
+}
+
+pub async fn run(env: &DynEnv, workload: &Workload, name: &str) {
+    workload.wait_for_topics(env).await;
+    let clock = env.clock();
+    let client = workload.client(env, name);
+    let admin = Admin::new(&client);
+    let limits = Limits { read: SET_UP_TIME_MAX, change: SET_UP_TIME_MAX, retry: Duration::ZERO };
+    let set_up = Admin::over(Arc::new(SharedClient::new(&client)), limits);
+    while ensure_topic(&admin, TOPIC).await.is_err() && !workload.is_healed() {
+        clock.sleep(RETRY).await;
+    }
+
+    let mut successes = Vec::new();
+    for (number, planned) in (1..).zip(&workload.plan.operations) {
+        let PlannedOperation { after_ms, operation, within_ms } = *planned;
+        clock.sleep(Duration::from_millis(after_ms)).await;
+        if workload.is_healed() {
+            break;
+        }
+
+        let case = Case {
+            name: format!("case-{number}"),
+            number,
+            admin: admin.clone(),
+            set_up: set_up.clone(),
+        };
+        let metadata_end = workload.harness.committed_image().provenance.end;
+        let outcome = clock.timeout(Duration::from_millis(within_ms), case.run(operation)).await;
+
+        let told = outcome.as_ref().ok().map(|result| result.as_ref().map(drop));
+        workload.note(name, format!("{operation:?} of {}: {told:?}", case.name));
+        let Ok(Ok(proof)) = outcome else { continue };
+
+        let success = Success { operation, case, proof };
+        let is_done = success.is_done(workload).await;
+        // After a change of the metadata, a former coordinator may have answered.
+        let is_certain = !matches!(success.proof, Proof::Asked(_))
+            || workload.harness.committed_image().provenance.end == metadata_end;
+        if is_certain && matches!(is_done, Ok(false)) {
+            success.refute(workload, "when the command ends");
+        }
+        successes.push(success);
+    }
+
+    while !workload.is_healed() {
+        clock.sleep(RETRY).await;
+    }
+    for success in successes {
+        success.check_after_faults(env, workload).await;
+        workload.add(name, HistoryEvent::Compared { action: success.operation.label() });
+    }
+}
+
+impl Case {
+    fn run(&self, operation: Operation) -> Boxed<'_, Result<Proof, Error>> {
+        match operation {
+            Operation::CreateTopic => Box::pin(self.create_topic()),
+            Operation::AlterOptions => Box::pin(self.alter_options()),
+            Operation::CreateAcls => Box::pin(self.create_acls()),
+            Operation::DeleteAcls => Box::pin(self.delete_acls()),
+            Operation::AlterQuota => Box::pin(self.alter_quota()),
+            Operation::SetPassword => Box::pin(self.set_password()),
+            Operation::DeleteUser => Box::pin(self.delete_user()),
+            Operation::ResetOffsets => Box::pin(self.reset_offsets()),
+            Operation::DeleteOffsets => Box::pin(self.delete_offsets()),
+            Operation::DeleteGroup => Box::pin(self.delete_group()),
+            Operation::RemoveMember => Box::pin(self.remove_member()),
+            Operation::AbortTransaction => Box::pin(self.abort_transaction()),
+            Operation::AbortHanging => Box::pin(self.abort_hanging()),
+            Operation::RegisterSchema => Box::pin(self.register_schema()),
+            Operation::SetLevel => Box::pin(self.set_level()),
+            Operation::DeleteSubject => Box::pin(self.delete_subject()),
+            Operation::ImportSchemas => Box::pin(self.import_schemas()),
+            Operation::AdoptSchemas => Box::pin(self.adopt_schemas()),
+        }
+    }
+}
+
+impl Success {
+    async fn is_done(&self, workload: &Workload) -> Result<bool, Error> {
+        match self.proof {
+            Proof::Metadata(holds) => Ok(holds(&self.case, &workload.harness.committed_image())),
+            Proof::Asked(ask) => ask(&self.case).await,
+            Proof::Verdict { is_right } => Ok(is_right),
+        }
+    }
+
+    /// A cluster that never answers fails the run, because this client does not end.
+    async fn check_after_faults(&self, env: &DynEnv, workload: &Workload) {
+        let clock = env.clock();
+        let deadline = clock.now().after(workload.former_coordinator_max());
+        loop {
+            match self.is_done(workload).await {
+                Ok(true) => return,
+                Ok(false) if clock.now() >= deadline => {
+                    return self.refute(workload, "after the faults");
+                }
+                Ok(false) | Err(_) => clock.sleep(5 * RETRY).await,
+            }
+        }
+    }
+
+    fn refute(&self, workload: &Workload, when: &str) {
+        let Success { operation, case, .. } = self;
+        let evidence =
+            format!("{operation:?} of {} has succeeded, and its result is wrong {when}", case.name);
+        workload.broken(DescriptionsMatchCluster, evidence);
+    }
+}
+
+async fn create_topic(admin: &Admin, name: &str) -> Result<(), Error> {
+    let topic = NewTopic { name: name.to_owned(), partitions: Some(1), ..NewTopic::default() };
+    Creation::within_ms(admin.timeout_ms()).create(admin, &topic).await
+}
+
+async fn ensure_topic(admin: &Admin, name: &str) -> Result<(), Error> {
+    match create_topic(admin, name).await {
+        Err(error) if error.is(ErrorCode::TopicAlreadyExists) => Ok(()),
+        created => created,
+    }
+}
