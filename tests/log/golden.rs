@@ -59,7 +59,6 @@ impl Golden {
             durable_end: offset("recovery-point-offset-checkpoint"),
             log_start: offset("log-start-offset-checkpoint"),
             cleaned_end: None,
-            gap_end: None,
             ..CheckpointState::default()
         };
         let id = partition_metadata::parse(

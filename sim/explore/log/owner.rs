@@ -18,7 +18,7 @@ use ottla::log::cleaner::throttle::Throttle;
 use ottla::log::flush_batch::FlushBatch;
 use ottla::log::producer_copy::ProducerCopy;
 use ottla::log::producer_state::AppendOrigin;
-use ottla::log::recovery::CheckpointState;
+use ottla::log::recovery::{CheckpointState, KnownState};
 use ottla::log::txn_marker::TxnMarker;
 use ottla::log::{Log, LogConfig};
 use ottla::protocol::records::batch::Batch;
@@ -81,6 +81,7 @@ pub struct Memory {
     list: List,
     epoch: LeaderEpoch,
     pub checkpoints: CheckpointState,
+    gap_end: Option<Offset>,
     pub steps: Vec<String>,
     pub counts: BTreeMap<&'static str, usize>,
 }
@@ -115,6 +116,7 @@ impl Memory {
             list: List::default(),
             epoch: LeaderEpoch(0),
             checkpoints: CheckpointState::default(),
+            gap_end: None,
             steps: Vec::new(),
             counts: BTreeMap::new(),
         }
@@ -149,10 +151,11 @@ impl Owner {
 
         let prng = Prng::stream(env.random_u64(), Subsystem::Workload, 0, 0);
         let config = shared.lock().config.clone();
-        let known = shared.lock().checkpoints;
+        let Memory { checkpoints, gap_end, .. } = *shared.lock();
+        let known = KnownState { checkpoints, gap_end, ..KnownState::default() };
         let opening =
-            Log::open_boxed(env, Path::new(LOG_DIR), TOPIC, config, known, shared.now_ms());
-        let (log, _) = opening.await?;
+            Log::recover_boxed(env, Path::new(LOG_DIR), TOPIC, config, known, shared.now_ms());
+        let log = opening.await?.log;
 
         shared.count("recoveries");
         shared.lock().checkpoints.clean_shutdown = false;
@@ -271,12 +274,12 @@ impl Owner {
     }
 
     fn write_checkpoint_files(&self, recovery_point: Offset) {
+        self.shared.lock().gap_end = self.log.gap_end();
         self.shared.lock().checkpoints = CheckpointState {
             recovery_point,
             durable_end: recovery_point,
             log_start: self.log.start_to_checkpoint().unwrap_or_default(),
             cleaned_end: self.log.cleaned_end(),
-            gap_end: self.log.gap_end(),
             ..CheckpointState::default()
         };
     }

@@ -55,7 +55,6 @@ impl CheckpointOffsets {
             log_start: self.log_start.unwrap_or_default(),
             is_start_uncommitted: self.log_start > Some(self.high_watermark),
             cleaned_end: self.cleaned_end,
-            gap_end: self.gap_end,
             ..CheckpointState::default()
         }
     }

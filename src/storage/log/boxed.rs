@@ -27,8 +27,9 @@ impl Log<DynEnv> {
     }
 
     /// As `Log::recover`.
+    #[doc(hidden)]
     #[inline(never)]
-    pub(crate) fn recover_boxed(
+    pub fn recover_boxed(
         env: DynEnv,
         dir: &Path,
         topic_id: TopicId,

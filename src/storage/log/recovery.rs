@@ -59,8 +59,6 @@ pub struct CheckpointState {
     pub is_start_uncommitted: bool,
     /// From `cleaner-offset-checkpoint`; with an entry, offsets may be missing between batches.
     pub cleaned_end: Option<Offset>,
-    /// From `gap-end-offset-checkpoint`: no batch that follows a gap ends later.
-    pub gap_end: Option<Offset>,
     /// No batch has a later leader epoch. One that says so is damaged there, which its checksum does not cover.
     pub epoch_max: Option<LeaderEpoch>,
     /// The caller opens many logs at once. It syncs the whole directory before and after that, so that no
@@ -68,10 +66,14 @@ pub struct CheckpointState {
     pub synced_by_owner: bool,
 }
 
-/// All that a start knows of a replica's log.
-#[derive(Clone, Copy)]
-pub(crate) struct KnownState {
+/// All that a start knows of a replica's log. New fields go here, because programs build a
+/// `CheckpointState` field by field.
+#[doc(hidden)]
+#[derive(Clone, Copy, Default)]
+pub struct KnownState {
     pub checkpoints: CheckpointState,
+    /// From `gap-end-offset-checkpoint`: no batch that follows a gap ends later.
+    pub gap_end: Option<Offset>,
     /// The batches below this offset were synced, if not their indexes. Damage there is no torn
     /// write, so it must not cost the intact batches behind it.
     pub synced_end: Offset,
@@ -79,7 +81,8 @@ pub(crate) struct KnownState {
     pub was_foreign: bool,
 }
 
-pub(crate) struct RecoveredLog<E: Env> {
+#[doc(hidden)]
+pub struct RecoveredLog<E: Env> {
     pub log: Log<E>,
     pub report: RecoveryReport,
     /// The segments in which recovery has kept a batch with a wrong checksum.
@@ -158,7 +161,7 @@ impl<E: Env> Log<E> {
         known: CheckpointState,
         now_ms: i64,
     ) -> Result<(Log<E>, RecoveryReport), OpenError> {
-        let known = KnownState { checkpoints: known, synced_end: Offset(0), was_foreign: false };
+        let known = KnownState { checkpoints: known, ..KnownState::default() };
         let recovered = Log::recover(env, dir, topic_id, config, known, now_ms).await?;
         Ok((recovered.log, recovered.report))
     }
@@ -169,15 +172,15 @@ impl<E: Env> Log<E> {
         dir: &Path,
         topic_id: TopicId,
         config: Arc<LogConfig>,
-        KnownState { checkpoints: mut known, synced_end, was_foreign }: KnownState,
+        KnownState { checkpoints: known, mut gap_end, synced_end, was_foreign }: KnownState,
         now_ms: i64,
     ) -> Result<RecoveredLog<E>, OpenError> {
         // The entry may be lost, and Kafka's followers copy gaps without any checkpoint.
         if known.cleaned_end.is_some() || (was_foreign && config.cleanup_compact) {
-            known.gap_end.get_or_insert(UNKNOWN_END);
+            gap_end.get_or_insert(UNKNOWN_END);
         }
 
-        let opening = Opening { env, dir, topic_id, config, known, synced_end, now_ms };
+        let opening = Opening { env, dir, topic_id, config, known, gap_end, synced_end, now_ms };
         if was_foreign {
             opening.remove_producer_copy().await.map_err(|error| opening.io(error))?;
         }
@@ -204,7 +207,16 @@ impl<E: Env> Log<E> {
         now_ms: i64,
     ) -> Result<Log<E>, OpenError> {
         let known = CheckpointState { log_start: start, ..CheckpointState::default() };
-        let opening = Opening { env, dir, topic_id, config, known, synced_end: Offset(0), now_ms };
+        let opening = Opening {
+            env,
+            dir,
+            topic_id,
+            config,
+            known,
+            gap_end: None,
+            synced_end: Offset(0),
+            now_ms,
+        };
         let listing = listing::list(&opening.env, dir, start..start)
             .await
             .map_err(|error| opening.io(error))?;
@@ -218,7 +230,8 @@ struct Opening<'a, E: Env> {
     topic_id: TopicId,
     config: Arc<LogConfig>,
     known: CheckpointState,
-    /// See `KnownState`.
+    /// See `KnownState` for these two.
+    gap_end: Option<Offset>,
     synced_end: Offset,
     now_ms: i64,
 }
@@ -412,7 +425,7 @@ impl<E: Env> Opening<'_, E> {
             pending_flush: PendingFlush::recovered(directory, parent),
             pending_checkpoint,
             cleaned_end: self.known.cleaned_end,
-            gap_end: self.known.gap_end.map(|known| if known == UNKNOWN_END { end } else { known }),
+            gap_end: self.gap_end.map(|known| if known == UNKNOWN_END { end } else { known }),
             failed: false,
         })
     }

@@ -358,21 +358,21 @@ impl Storage {
             return Err(OpenError::Io { dir: path, error });
         }
         self.remove_stale_entries(directory, name, &path).await?;
-        let checkpointed = directory.startup_offsets(name).unwrap_or_default();
+        let mut checkpointed = directory.startup_offsets(name).unwrap_or_default();
         let mut known = CheckpointState {
             clean_shutdown: located.clean_shutdown,
             synced_by_owner,
             ..checkpointed.state()
         };
         let mut synced_end = located.synced_end(name);
-        let mut high_watermark = checkpointed.high_watermark;
         let expiration_ms = i64::from(self.settings().config.producer_id_expiration_ms);
         let config = Arc::new(log_config(config, expiration_ms, self.env.random_u64()));
         let mut retried = false;
         let (RecoveredLog { log, report: recovered, corrupt_segments }, now_ms) = loop {
             let (env, now_ms) = (self.env.clone(), self.env.clock().wall_ms());
             let was_foreign = directory.was_foreign;
-            let state = KnownState { checkpoints: known, synced_end, was_foreign };
+            let gap_end = checkpointed.gap_end;
+            let state = KnownState { checkpoints: known, gap_end, synced_end, was_foreign };
             match Log::recover_boxed(env, &path, topic.id, config.clone(), state, now_ms).await {
                 Err(why @ (OpenError::TopicIdMismatch { .. } | OpenError::Deleted { .. }))
                     if !retried =>
@@ -385,7 +385,7 @@ impl Storage {
                     renamed.map_err(|error| OpenError::Io { dir: path.clone(), error })?;
                     known = CheckpointState { synced_by_owner, ..CheckpointState::default() };
                     synced_end = Offset(0);
-                    high_watermark = Offset(0);
+                    checkpointed = Default::default();
                     retried = true;
                 }
                 opened => {
@@ -409,7 +409,7 @@ impl Storage {
                 They are lost unless another replica has them");
         }
         self.report_opened((topic.id, name.partition), &log, path, Some(now_ms));
-        Ok(OpenedLog { log, high_watermark, corrupt_segments })
+        Ok(OpenedLog { log, high_watermark: checkpointed.high_watermark, corrupt_segments })
     }
 
     /// This log is used for the partition from now on. `expired_at_ms` is set if idle producers were removed just

@@ -288,8 +288,7 @@ async fn recover(
 ) -> Result<RecoveredLog<MemoryEnv>, OpenError> {
     let env = memory();
     stored.files.iter().for_each(|(path, bytes)| env.disk().put(path, bytes.clone()));
-    let known =
-        KnownState { checkpoints: CheckpointState::default(), synced_end, was_foreign: false };
+    let known = KnownState { synced_end, ..KnownState::default() };
     Log::recover(env, Path::new(DIR), ID, Arc::new(small()), known, 0).await
 }
 
@@ -364,8 +363,8 @@ async fn recover_with_last_batch_at(base: i64, known: KnownState) -> Result<Offs
 fn known_state(recovery_point: i64, synced_end: i64, gap_end: Option<i64>) -> KnownState {
     let gap_end = gap_end.map(Offset);
     let cleaned_end = gap_end.and(Some(Offset(0)));
-    let checkpoints = CheckpointState { gap_end, cleaned_end, ..unclean(Offset(recovery_point)) };
-    KnownState { checkpoints, synced_end: Offset(synced_end), was_foreign: false }
+    let checkpoints = CheckpointState { cleaned_end, ..unclean(Offset(recovery_point)) };
+    KnownState { checkpoints, gap_end, synced_end: Offset(synced_end), was_foreign: false }
 }
 
 #[test]
@@ -389,8 +388,7 @@ fn a_real_gap_before_the_last_batch_does_not_pass_for_a_flipped_bit() {
     run(async {
         let recorded = known_state(0, 5, Some(7));
         let of_kafka = KnownState { was_foreign: true, ..known_state(0, 0, None) };
-        let mut entry_lost = recorded;
-        entry_lost.checkpoints.gap_end = None;
+        let entry_lost = KnownState { gap_end: None, ..recorded };
 
         for known in [recorded, of_kafka, entry_lost] {
             assert_eq!(recover_with_last_batch_at(6, known).await.unwrap(), Offset(7));
