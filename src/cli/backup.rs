@@ -10,13 +10,16 @@ use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::date;
 use ottla_client::client::store::{PointOutcome, backup_now};
 use ottla_os::TokioEnv;
+use ottla_server::server::restore::choice::{
+    Choice, Points, Reporter, Selector, Wanted, lost_points, name_of,
+};
 use ottla_storage::remote::bucket::{RemoteCause, RemoteError};
 use ottla_storage::remote::identity::{IDENTITY_KEY, StoreIdentity};
 use ottla_storage::remote::point::{PointId, RestorePoint};
 use ottla_tools::cluster::health::still_needed;
 use serde_json::json;
 
-use self::source::{Points, Source, Store, Wanted, lost_points};
+use self::source::{Source, Store, choice_failure};
 use super::failure::Failure;
 use super::refusal::{CHECK_FAILED, NO_ANSWER, NOT_ALLOWED, NOT_FOUND, failed};
 use super::session::{self, Flags, Session};
@@ -84,16 +87,13 @@ fn not_found(line: String) -> Failure {
     Failure::Request { code: NOT_FOUND, line }
 }
 
-pub fn name_of(point: PointId) -> String {
-    format!("point {} of {}", point.number, date::format(point.time_ms).unwrap_or_default())
-}
-
 pub fn run(command: &Command) -> Result<(), Failure> {
     match command {
         Command::List { source, limit, quick, json } => {
             with_store(&source.store, *json, async |points, output| {
-                let listed = read_points(points, source.find(points).await?, *limit).await?;
-                warn_of_lost_points(source, points, &listed).await?;
+                let last = source.selector().find(points).await.map_err(choice_failure)?;
+                let listed = read_points(points, last, *limit).await?;
+                warn_of_lost_points(source.selector(), points, &listed).await?;
                 let damage = if *quick {
                     None
                 } else {
@@ -104,7 +104,7 @@ pub fn run(command: &Command) -> Result<(), Failure> {
         }
         Command::Verify { source, json } => {
             with_store(&source.store, *json, async |points, output| {
-                verify(source, points, output).await
+                verify(source.selector(), points, output).await
             })
         }
         Command::Now(flags) => session::run(flags, now),
@@ -168,13 +168,13 @@ async fn read_points(
 
 /// Such points have no row, because their times are unknown. `listed` begins with the newest.
 async fn warn_of_lost_points(
-    source: &Source,
+    selector: Selector,
     points: &Points,
     listed: &[RestorePoint],
 ) -> Result<(), Failure> {
     let mut lines = Vec::new();
     if let Some(newest) = listed.first() {
-        lines.extend(source.lost_after(points, newest.id).await?);
+        lines.extend(selector.lost_after(points, newest.id).await.map_err(choice_failure)?);
     }
 
     // A gap before a point of an earlier release would take a listing of the packs.
@@ -220,16 +220,17 @@ async fn list(
         points.bucket.count_points(points.catalog).await.map_err(store_failure)?,
         "restore point",
     );
-    output.text(&format!("{count}; the oldest is {}", name_of(points.oldest().await?.id)))
+    let oldest = points.oldest().await.map_err(choice_failure)?;
+    output.text(&format!("{count}; the oldest is {}", name_of(oldest.id)))
 }
 
-async fn verify(source: &Source, points: &Points, mut output: Printer) -> Result<(), Failure> {
+async fn verify(selector: Selector, points: &Points, mut output: Printer) -> Result<(), Failure> {
     let mut problems = BTreeSet::new();
     let mut reader = None;
     let mut only_partial = None;
-    if points.catalog.last().is_some() || !source.takes_newest() {
-        let last = source.find(points).await?;
-        match source.choose(points, last, Wanted::AllBut(&BTreeSet::new())).await {
+    if points.catalog.last().is_some() || !selector.takes_newest() {
+        let last = selector.find(points).await.map_err(choice_failure)?;
+        match choose_for_cluster(selector, points, last).await {
             Ok(choice) => {
                 problems.extend(choice.steps_back);
                 reader = Some(choice.reader);
@@ -256,7 +257,7 @@ async fn verify(source: &Source, points: &Points, mut output: Printer) -> Result
     let segments = logs.iter().flat_map(|log| &log.segments);
     let mut needed: BTreeSet<_> =
         segments.flat_map(|segment| &segment.source).cloned().cold_collect();
-    if source.takes_newest() {
+    if selector.takes_newest() {
         let tiers = points.bucket.verify_tiers(&logs, &|bytes| bar.inc(bytes)).await;
         let tiers = tiers.map_err(store_failure)?;
         problems.extend(tiers.damage.iter().map(ToString::to_string));
@@ -275,7 +276,7 @@ async fn verify(source: &Source, points: &Points, mut output: Printer) -> Result
         return Err(failure);
     }
     if verified.is_empty() && problems.is_empty() {
-        return Err(points.none());
+        return Err(choice_failure(points.none()));
     }
 
     if output.json {
@@ -294,6 +295,16 @@ async fn verify(source: &Source, points: &Points, mut output: Printer) -> Result
         true => verified.iter().try_for_each(|line| output.text(line)),
         false => Err(Failure::Several { code: CHECK_FAILED, lines: Vec::from_iter(problems) }),
     }
+}
+
+async fn choose_for_cluster(
+    selector: Selector,
+    points: &Points,
+    last: RestorePoint,
+) -> Result<Choice, Failure> {
+    let reporter = Reporter { on_warning: &output::warn, on_searched: &drop };
+    let choice = selector.choose(points, last, Wanted::AllBut(&BTreeSet::new()), reporter).await;
+    choice.map_err(choice_failure)
 }
 
 /// What is wrong with the store apart from its records. One without contents may be no store at all.

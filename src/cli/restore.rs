@@ -14,13 +14,13 @@ use ottla_config::config::store::RETENTION_PAUSED;
 use ottla_config::metadata::topic::Topic;
 use ottla_os::TokioEnv;
 use ottla_server::server::format::FirstVoters;
+use ottla_server::server::restore::choice::{Wanted, name_of};
 use ottla_server::server::restore::layout::RestoreOptions;
 use ottla_server::server::restore::{RestoreError, Restored, restore};
 use serde_json::json;
 
 use self::missing::{damaged_records, excluded_records, fail_if_any, with_remedy};
-use super::backup::name_of;
-use super::backup::source::{Source, Wanted};
+use super::backup::source::Source;
 use super::failure::Failure;
 use super::owner::OwnerCheck;
 use super::progress;
@@ -112,8 +112,8 @@ pub fn run(arguments: &Arguments) -> Result<(), Failure> {
         return session::run(flags, async |session| {
             let reader =
                 source.open(&session.client.env().clone(), &start, Wanted::Topic(old)).await?;
-            let stored = topic::find(&reader, old, arguments.skip_damaged).await?;
-            topic::restore(session, &reader, &stored, (old, new)).await
+            let copy = topic::find(&reader, old, new, arguments.skip_damaged).await?;
+            topic::restore(session, &copy).await
         });
     }
 

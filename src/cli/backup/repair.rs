@@ -2,6 +2,7 @@
 
 use clap::Args;
 use ottla_admin::words::plural;
+use ottla_server::server::restore::choice::Points;
 use ottla_storage::remote::catalog::{CATALOG_KEY, Catalog};
 use ottla_storage::remote::format::manifest_key;
 use ottla_storage::remote::identity::IDENTITY_KEY;
@@ -9,7 +10,7 @@ use ottla_storage::remote::point::RestorePoint;
 use serde_json::json;
 
 use super::not_found;
-use super::source::{Points, Store, time};
+use super::source::{Store, choice_failure, time};
 use crate::backup::store_failure;
 use crate::failure::Failure;
 use crate::progress;
@@ -117,13 +118,13 @@ impl Delete {
     pub async fn run(&self, points: &Points, mut output: Printer) -> Result<(), Failure> {
         let Points { bucket, catalog } = points;
         if catalog.last().is_none() {
-            return Err(points.none());
+            return Err(choice_failure(points.none()));
         }
 
         // `--all` reads no point, so it also ends a deletion that was interrupted.
         let mut kept = None;
         if let Some(time_ms) = self.before {
-            let oldest = points.oldest().await?;
+            let oldest = points.oldest().await.map_err(choice_failure)?;
             let last = bucket
                 .point_at(*catalog, time_ms)
                 .await

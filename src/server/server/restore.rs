@@ -32,9 +32,11 @@ use crate::server::restore::transactions::CommitDecisions;
 use crate::server::store::given_cluster_id;
 use crate::types::NodeId;
 
+pub mod choice;
 pub mod layout;
 mod logs;
 pub(super) mod origin;
+pub mod topic_copy;
 pub mod transactions;
 
 /// Each holds about one object in memory.
