@@ -246,7 +246,14 @@ impl Partition {
     ) {
         assert!(state.effects.is_empty(), "the effects of one event are executed before the next");
         self.pass_gate(state);
+
+        let committed_end = state.replica.high_watermark();
         event(&mut state.replica, &mut state.effects);
+        assert!(
+            state.replica.high_watermark() >= committed_end.min(state.replica.log_end()),
+            "the high watermark falls only by a truncation"
+        );
+
         self.execute_effects(state);
     }
 

@@ -202,6 +202,7 @@ impl Flusher {
             queue.queued.push(log.clone());
             if queue.overtaken_from.is_some() && !log.flush_flags().has(FLUSHING) {
                 queue.held_up += 1;
+                assert!(queue.held_up <= queue.queued.len(), "a log that is held up is queued");
                 if queue.held_up == 1 {
                     self.shared.overtake.notify_one();
                 }

@@ -121,5 +121,8 @@ impl State {
             }
             self.remove(key);
         }
+
+        let held: usize = self.entries.values().map(|entry| entry.bytes).sum();
+        assert_eq!(self.bytes, held, "the cache counts the bytes of its entries");
     }
 }

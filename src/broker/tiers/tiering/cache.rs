@@ -97,6 +97,8 @@ impl DownloadCache {
 
     pub fn finish(&mut self, extent: Extent, download: Download, now: Instant) {
         let slot = self.slots.get_mut(&extent).expect("a running download keeps its slot");
+        assert!(slot.download == Download::Running, "a download ends once");
+
         if let Download::Index(index) = &download {
             slot.bytes = slot
                 .bytes
