@@ -123,6 +123,7 @@ impl ShareStates {
             _ if state_epoch < 0 => return Err(ErrorCode::InvalidRequest),
             Some(it) if state_epoch < it.epochs.state => return Err(ErrorCode::FencedStateEpoch),
             Some(it) if state_epoch == it.epochs.state && [UNSET, it.initial].contains(&start) => {
+                // A repetition: the state was created with these values.
                 it.next_snapshot()
             }
             Some(it) => ShareState { snapshot_epoch: it.snapshot_epoch.wrapping_add(1), ..new },
@@ -168,6 +169,7 @@ impl ShareStates {
             return Err(ErrorCode::FencedStateEpoch);
         }
         if state.stored.includes(write) {
+            // A repetition: the log has this write.
             return Ok(());
         }
         // Each range of a write may split one of the state.

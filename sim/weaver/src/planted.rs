@@ -10,10 +10,11 @@ use syn::{Block, Signature};
 
 use crate::at_path;
 use crate::patch::{PATCHES_DIR, Patch};
+use crate::refusals::Refusals;
 use crate::weave::{SWITCH, Woven, blamed, weave};
 use crate::workshop::{Build, Goal, Workshop};
 
-/// Lower numbers are for generated changes.
+/// Lower numbers are for generated changes, or else for the marks of `refusals`.
 const FIRST_NUMBER: u32 = 60_001;
 
 /// Each time the compiler refuses, one change at least is taken out; more rounds than this mean
@@ -56,13 +57,19 @@ impl Bugs {
         if errors.is_empty() { Ok(bugs) } else { Err(errors.join("\n")) }
     }
 
-    /// Weaves the bugs into the copy, and compiles it.
+    /// Weaves the bugs and the marks of `refusals` into the copy, and compiles it.
     pub fn compile(&self, workshop: &Workshop, goal: Goal) -> Result<(), String> {
-        self.compile_with(workshop, goal, &|_| Files::new()).map(drop)
+        let woven = self.weave(workshop, Refusals::read(workshop)?.files)?;
+        workshop.restore(&woven)?;
+
+        match workshop.compile(goal)? {
+            Build::Done => Ok(()),
+            Build::Refused { places, text } => Err(self.refusal(&blamed(&woven, &places), &text)),
+        }
     }
 
-    /// The same with generated changes. `generated` makes their files, without the changes that the
-    /// compiler has refused so far. Returns all that were refused.
+    /// The same with generated changes in place of the marks. `generated` makes their files, without
+    /// those that the compiler has refused so far. Returns all that were refused.
     pub fn compile_with(
         &self,
         workshop: &Workshop,

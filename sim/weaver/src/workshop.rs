@@ -306,7 +306,7 @@ impl Workshop {
         fs::read(self.repository.join(path)).map_err(at_path(path))
     }
 
-    pub(crate) fn read_text(&self, path: &str) -> Result<String, String> {
+    pub fn read_text(&self, path: &str) -> Result<String, String> {
         String::from_utf8(self.read(path)?).map_err(at_path(path))
     }
 }

@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use ottla_weaver::planted::{Bugs, numbers};
-use ottla_weaver::programs;
+use ottla_weaver::refusals::Refusals;
 use ottla_weaver::weave::{VARIABLE, Woven};
 use ottla_weaver::workshop::{Goal, REPOSITORY_VARIABLE, SIMULATOR, Workshop};
+use ottla_weaver::{programs, unreached};
 
 const ANSWER: &str = "pub fn answer() -> u8 { 1 }";
 const MAIN: &str = r#"
@@ -109,17 +110,29 @@ fn answer(program: &Path, switched_on: Option<u32>) -> String {
     String::from_utf8(Command::new(program).envs(variable).output().unwrap().stdout).unwrap()
 }
 
-#[test]
-fn every_planted_bug_of_this_repository_can_be_woven() {
-    // `cargo weave --test` builds this test in the copy, whose source is woven already.
+fn this_repository(name: &str) -> Workshop {
+    // `cargo weave --test` builds these tests in the copy, whose source is woven already.
     let root = match std::env::var_os(REPOSITORY_VARIABLE) {
         Some(root) => PathBuf::from(root),
         None => Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."),
     };
+    Workshop::open_at(&root, &empty_dir(name)).unwrap()
+}
 
-    let workshop = Workshop::open_at(&root, &empty_dir("all")).unwrap();
-    let bugs = Bugs::read(&workshop).unwrap_or_else(|why| panic!("{why}"));
+#[test]
+fn every_planted_bug_of_this_repository_can_be_woven() {
+    let bugs = Bugs::read(&this_repository("all")).unwrap_or_else(|why| panic!("{why}"));
     assert!(!bugs.numbers.is_empty());
+}
+
+#[test]
+fn every_unreached_refusal_of_this_repository_exists_and_has_a_reason() {
+    let workshop = this_repository("unreached");
+    let names = Refusals::read(&workshop).unwrap().names;
+    let list = workshop.read_text(unreached::LIST).unwrap();
+
+    let listed = unreached::parse(&names, &list).unwrap_or_else(|why| panic!("{why}"));
+    assert!(listed.len() < names.len());
 }
 
 #[test]

@@ -263,7 +263,7 @@ impl Window {
             self.set(offsets, state, count);
         }
         self.advance();
-        // A repetition changes nothing, but what it repeats may not be stored yet.
+        // A repeated request changes nothing, but what it repeats may not be stored yet.
         Ok(self.last_write())
     }
 
@@ -274,7 +274,11 @@ impl Window {
         rules: &Rules,
     ) -> Result<Vec<(Range<i64>, AcknowledgeType, i16)>, AcknowledgeError> {
         let (mut parts, mut checked_end) = (Vec::new(), self.start);
-        for acknowledgement in all.iter().filter(|it| it.last >= self.start) {
+        for acknowledgement in all {
+            if acknowledgement.last < self.start {
+                // A repetition: these records are complete.
+                continue;
+            }
             if acknowledgement.last >= self.end() {
                 return Err(match self.end() == self.start {
                     true => AcknowledgeError::NotHeld(acknowledgement.last),

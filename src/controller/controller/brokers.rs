@@ -98,7 +98,11 @@ impl ControllerRequest for BrokerRegistrationRequest {
         let known = before.filter(|broker| broker.incarnation == self.incarnation_id);
         // The registration comes last. Many changes need several batches, and a retry must repeat those that a
         // change of the controller has lost.
-        let mut records = if known.is_none() { restart_changes(context, self) } else { vec![] };
+        let mut records = match known {
+            // A repetition: the restart has had its effects.
+            Some(_) => vec![],
+            None => restart_changes(context, self),
+        };
         let offset = context.next_offset.plus(records.len() as u64);
         let epoch = known.map_or(BrokerEpoch(offset.0), |known| known.epoch);
         let broker = BrokerRegistration {

@@ -143,6 +143,7 @@ impl ClassicGroup {
             self.explain_rebalance(Some(&member_id), why, ctx);
             self.rebalance(ctx);
         } else {
+            // A repetition: the member is in this generation.
             let response = self.joined(member_id, is_leader);
             ctx.respond(joiner.request, GroupResponse::Join(response));
         }

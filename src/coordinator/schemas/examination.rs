@@ -228,6 +228,7 @@ impl Examination {
                         && numbers.version.is_none_or(|own| own == *number)
                 };
                 if let Some(found) = live.filter(fits) {
+                    // A repetition: the subject has this schema.
                     return Ok(Verdict::Answer(self.entry(found)));
                 }
 

@@ -55,6 +55,7 @@ impl Transactions {
             false => known.find_by_epoch(requested)?,
         };
         if let Found::Ended = found {
+            // A repetition: all markers are written.
             return Ok(known.producer);
         }
         let by = EndedBy::Producer { version: *version };
@@ -123,6 +124,7 @@ impl Transaction {
         match self.state {
             TransactionState::Ongoing => Ok(Found::Open),
             TransactionState::Empty => Err(ErrorCode::InvalidTxnState),
+            // A repetition: the transaction is decided.
             _ => self.find_decided(requested.aborts),
         }
     }
@@ -152,6 +154,7 @@ impl Transaction {
             TransactionState::Ongoing | TransactionState::Empty if !is_current => {
                 Err(ErrorCode::ProducerFenced)
             }
+            // A repetition: the first request has raised the epoch.
             _ if is_retry => self.find_decided(requested.aborts),
             // The transaction is empty, perhaps because adding partitions failed. Clients abort in this
             // case.

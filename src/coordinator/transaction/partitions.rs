@@ -67,6 +67,7 @@ impl Transactions {
         self.check_producer(id, *producer)?;
         let known = &self.by_id[id];
         if known.state == TransactionState::Ongoing && known.contains(partitions) {
+            // A repetition: the transaction has these partitions.
             return Ok(());
         }
         let next = known.with_partitions(partitions, *version, ctx.wall_ms);

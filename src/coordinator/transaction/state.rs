@@ -170,7 +170,7 @@ impl Transaction {
             Some(expected) if expected != epoch && expected != self.last_epoch => {
                 return Err(ErrorCode::ProducerFenced.into());
             }
-            // The producer repeats a request whose response it never got.
+            // A repetition: the producer never got the response.
             Some(expected) if expected != epoch && epoch <= EPOCH_MAX => (self.producer, expected),
             expected => {
                 let next = match epoch < EPOCH_MAX {

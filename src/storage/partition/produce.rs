@@ -153,6 +153,7 @@ impl Partition {
             appended.inspect_err(|error| self.report_refused(batch, error))
         })?;
         if info.duplicate {
+            // A repetition: the log has this batch.
             self.report_duplicate(batch, &info);
         }
         let has_time = info.duplicate || validation.sets_append_time();

@@ -257,7 +257,11 @@ impl<P: Protocol> Member<P> {
             owned.iter().all(|partition| self.current.assigned.contains_key(partition))
         };
         let is_late = epoch == self.current.previous_epoch && owned.is_some_and(has_own);
-        if epoch == known || epoch < known && is_late {
+        if epoch == known {
+            return Ok(());
+        }
+        if epoch < known && is_late {
+            // A repetition: the member has missed the response with its new epoch.
             return Ok(());
         }
         let order = if epoch > known { "greater" } else { "smaller" };
