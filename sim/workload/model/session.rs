@@ -69,7 +69,8 @@ impl<E: Env> ModelClient<'_, E> {
         match prng.between(0..20) {
             0 => {
                 let request = session.request(self.topic(), vec![], vec![]);
-                let request = FetchRequest { session_epoch: session.epoch + 1, ..request };
+                // The session must not reach this epoch, or an echo of the request would be valid.
+                let request = FetchRequest { session_epoch: session.epoch + 100_000, ..request };
                 let refused = ErrorCode::InvalidFetchSessionEpoch;
                 self.fetch_refused(&request, session.version, refused).await?;
             }
