@@ -26,13 +26,19 @@ pub enum Command {
     CancelMoves,
     AwaitMoves,
     /// Moves the broker's replicas away under a throttle, and unregisters it if it is fenced soon
-    /// afterwards. It registers again by itself.
+    /// afterwards. A restart then brings it back.
     Drain {
         node: usize,
     },
 }
 
 impl Plan {
+    pub fn drains_brokers(&self) -> bool {
+        self.moves.iter().any(|planned| {
+            matches!(planned.what, Move::ByCommand { command: Command::Drain { .. }, .. })
+        })
+    }
+
     /// Commands replace the single moves, whose client relies on being the only one that moves any.
     pub(super) fn draw_commands(&mut self, prng: &mut Prng) {
         if self.moves.is_empty() || !prng.happens(WITH_COMMANDS) {

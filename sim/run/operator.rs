@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use ottla::directory::reserve::FILE_PREFIX;
 use ottla::env::probe::Event;
+use ottla::metadata::image::MetadataImage;
 
 use crate::disk::faults::FailureReason;
 use crate::disk::power_loss::SurvivingWrites;
@@ -23,7 +24,7 @@ use crate::plan::Plan;
 use crate::plan::fault::{PlannedFault, Repair};
 use crate::plan::{DATA_DIR, SECOND_DIR};
 use crate::prng::Prng;
-use crate::world::{Kill, World};
+use crate::world::{Kill, World, id_of};
 
 /// What Kafka leaves in a log directory, too.
 const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
@@ -63,6 +64,7 @@ struct BrokerState {
     stop_requested: Option<(u64, Restart)>,
     /// All that it kept may be gone.
     data_lost: bool,
+    is_registered: bool,
 }
 
 impl Operator {
@@ -145,6 +147,27 @@ impl Operator {
             return;
         }
         self.restart(world, seed, broker);
+    }
+
+    /// An unregistered broker stays away until its next start, as in Kafka. So it is restarted.
+    pub fn restart_unregistered(&self, world: &World, plan: &Plan, image: &MetadataImage) {
+        let brokers = &mut *self.brokers.lock().unwrap();
+        for broker in plan.brokers() {
+            let state = brokers.entry(broker).or_default();
+            let was_registered = state.is_registered;
+            state.is_registered = image.broker(id_of(broker)).is_some();
+            if state.is_registered || !was_registered {
+                continue;
+            }
+
+            let restarting = world.clone();
+            world.scheduler.run_after(Duration::ZERO, move || {
+                if restarting.is_running(broker) {
+                    restarting.kill(broker, Kill::Process);
+                    restarting.start(broker);
+                }
+            });
+        }
     }
 
     /// The process could not open a log.

@@ -103,6 +103,9 @@ impl Observers {
             if let Event::MetadataCommitted { .. } = event {
                 // The state checker does not follow a metadata log that was damaged.
                 last_copy.on_image(if is_damaged { Arc::default() } else { checker.image() });
+                if workload.plan.drains_brokers() {
+                    operator.restart_unregistered(world, &workload.plan, &checker.image());
+                }
             }
             if let Some(causes) = &causes {
                 causes.observe(world, &checker, &workload, node, event);
