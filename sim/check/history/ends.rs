@@ -114,7 +114,11 @@ impl EndChecker<'_> {
                 }
                 _ => continue,
             };
-            let term = self.term(place, asked);
+            // Even followers that keep up may not hear of a new start before the last kill.
+            let term = match self.tables.standing(self.log, place, asked) {
+                Standing::Leader { term } => self.term(place, asked).and(Some(term)),
+                _ => self.term(place, asked),
+            };
             self.cases.judges(rule, term.is_none());
             let Some(starts) = term.map(|term| terms.entry(term).or_default()) else { continue };
 
