@@ -62,7 +62,7 @@ fn name_of(kind: FileKind) -> String {
 }
 
 fn run_in_process(arguments: &Arguments, kind: FileKind, nodes: &str) -> bool {
-    let status = std::env::current_exe().and_then(|program| {
+    let status = super::process::this_program().and_then(|program| {
         Command::new(program)
             .args([
                 "files",

@@ -114,8 +114,14 @@ pub fn run_json(
     limit: Duration,
     until_ms: Option<u64>,
 ) -> Result<Report, String> {
-    let program = std::env::current_exe().map_err(|error| format!("no program: {error}"))?;
+    let program = this_program().map_err(|error| format!("no program: {error}"))?;
     run_program(&Program { until_ms, ..Program::at(program) }, plan, keep, limit)
+}
+
+/// A build may replace the program's file during a long batch. The link in `/proc` outlasts that.
+pub fn this_program() -> std::io::Result<PathBuf> {
+    let link = PathBuf::from(format!("/proc/{}/exe", std::process::id()));
+    if link.exists() { Ok(link) } else { std::env::current_exe() }
 }
 
 /// A simulator, and what it is started with.

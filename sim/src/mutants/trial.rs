@@ -141,7 +141,7 @@ pub fn explore(program: &Program, scope: &str, minutes_max: u64) -> Result<Trial
     let states = evidence.split(' ').find_map(|word| word.parse::<u64>().ok());
     let Some(states) = states.filter(|_| is_found) else { return Err(evidence) };
     // This program has no planted bug, and must get further than that.
-    let sound = Command::new(std::env::current_exe().map_err(|error| error.to_string())?);
+    let sound = Command::new(process::this_program().map_err(|error| error.to_string())?);
     if let (true, printed) = search(sound, &format!("--states-max {}", 2 * states + 1000))? {
         return Err(format!("without the bug, too: {printed}"));
     }
