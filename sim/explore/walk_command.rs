@@ -55,6 +55,10 @@ pub fn run(arguments: &Arguments, seeds: Range<u64>) -> i32 {
             super::print_violation(&violation, &format!("{name} --walks 1 --seed {seed}"));
             return Kind::Safety as i32;
         }
+        if steps == 0 {
+            println!("nothing can happen in this scope, so nothing was checked: raise its numbers");
+            return Kind::Harness as i32;
+        }
     }
     0
 }
