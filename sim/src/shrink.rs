@@ -91,13 +91,13 @@ pub fn shrink(
 
     for variants in VARIANTS {
         shrinking.variants = variants;
-        loop {
+        while !shrinking.oracle.is_over() {
             let before = shrinking.plan.clone();
             shrinking.shorten();
             shrinking.drop_elements(usize::MAX);
             shrinking.simplify(defaults);
             shrinking.lower();
-            if shrinking.plan == before || shrinking.oracle.is_over() {
+            if shrinking.plan == before {
                 break;
             }
         }

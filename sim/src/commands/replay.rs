@@ -35,7 +35,7 @@ pub struct PlanSource {
     #[arg(required_unless_present = "plan")]
     seed: Option<u64>,
     /// Simulated seconds of faults
-    #[arg(long, default_value_t = 60)]
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=u64::from(u32::MAX)))]
     time: u64,
     /// Nodes of the cluster; drawn when it is not given
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=7))]

@@ -35,6 +35,9 @@ pub struct Arguments {
 }
 
 pub fn shrink(arguments: &Arguments) -> i32 {
+    let Ok(time_max) = Duration::try_from_secs_f64(arguments.minutes * 60.0) else {
+        return super::complain("--minutes needs a number of 0 or more, such as 15 or 0.5");
+    };
     let plan = match arguments.which.plan() {
         Ok(plan) => plan,
         Err(error) => return super::complain(&error),
@@ -44,7 +47,6 @@ pub fn shrink(arguments: &Arguments) -> i32 {
         return super::complain(&format!("{}: nothing to shrink", artifacts::headline(&before)));
     }
 
-    let time_max = Duration::from_secs_f64(arguments.minutes * 60.0);
     shrink_failed(&plan, &before, time_max, arguments.jobs);
     0
 }
