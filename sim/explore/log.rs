@@ -33,6 +33,7 @@ const LIFETIME: Range<Duration> = Duration::from_millis(1)..Duration::from_milli
 
 /// The share of the lives after which a producer snapshot is damaged.
 const DAMAGES_SNAPSHOT: f64 = 0.2;
+const REMOVES_INDEXES: f64 = 0.05;
 
 /// A violation is printed with so many of the last steps.
 const PRINTED_STEPS_MAX: usize = 60;
@@ -88,8 +89,21 @@ async fn walk(world: World, seed: u64, shared: Shared) -> Result<(), String> {
         if prng.happens(DAMAGES_SNAPSHOT) {
             shared.lock().steps.extend(damage_snapshot(&world.disk(node), prng));
         }
+        if prng.happens(REMOVES_INDEXES) {
+            remove_indexes(&world.disk(node), prng);
+            shared.lock().steps.push("rm *index".to_owned());
+        }
     }
     Ok(())
+}
+
+/// Kafka's operators do that to have the indexes rebuilt.
+fn remove_indexes(disk: &NodeDisk, prng: &mut Prng) {
+    for path in disk.with_volume(|volume| files_below(volume, Path::new(LOG_DIR))) {
+        if path.to_string_lossy().ends_with("index") {
+            disk.damage(&path, FileDamage::Missing, prng);
+        }
+    }
 }
 
 /// The log must lose nothing by that. Returns the step, or `None` without a snapshot.
