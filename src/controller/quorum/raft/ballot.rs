@@ -187,6 +187,8 @@ impl Raft {
         // The own vote of a replica that may have forgotten records proves nothing.
         let needs_all = self.catch_up.is_some() || self.restart.is_some();
         let pre_votes_min = if needs_all { self.voters().len() } else { majority };
+        // On slow disks, the loser's early retry would depose each winner before that can announce itself.
+        let retries_early = self.patience() == 1;
         match &mut self.role {
             Role::Prospective { tally, retries, .. } => {
                 let (won, retries) = (tally.granted.len() >= pre_votes_min, *retries);
@@ -201,7 +203,7 @@ impl Raft {
                 if tally.granted.len() >= majority {
                     let granting = tally.granted.iter().copied().collect();
                     self.become_leader(granting, now, effects);
-                } else if tally.rejected.len() > rejections_max && !*lost {
+                } else if tally.rejected.len() > rejections_max && !*lost && retries_early {
                     *lost = true;
                     let (retries, latest) = (*retries, *elect_at);
                     let again = now.after(self.backoff(retries)).min(latest);

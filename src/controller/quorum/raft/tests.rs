@@ -595,6 +595,17 @@ fn a_follower_whose_leader_refuses_connections_supports_an_election() {
 }
 
 #[test]
+fn after_several_failed_elections_a_loser_leaves_the_winner_its_time() {
+    let (mut raft, _) = start(5, state(8, None, Some(1)));
+    for from in 2..=4 {
+        answer(&mut raft, from, false, false);
+    }
+
+    let Role::Candidate { elect_at, .. } = raft.role() else { panic!("it still stands") };
+    assert!(*elect_at >= START.after(4 * OPTIONS.election_timeout));
+}
+
+#[test]
 fn a_candidate_tries_again_early_only_when_it_cannot_win() {
     let (mut raft, _) = start(3, state(6, None, Some(1)));
     let elect_at = |raft: &Raft| match raft.role() {
