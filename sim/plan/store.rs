@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use clap::ValueEnum;
 use ottla::config::store::TIERED;
 use serde::{Deserialize, Serialize};
 
@@ -10,13 +11,16 @@ use super::drills::{Drill, Requirement};
 use super::features::Feature;
 use crate::plan::Plan;
 use crate::plan::clients::{AdminAction, AdminStep};
-use crate::prng::Prng;
+use crate::prng::{Prng, Subsystem};
 use ottla_sim_world::store::{StoreFault, StoreFaultKind};
 
 pub const STORE_URL: &str = "s3://bucket/first";
+/// The label of each `RestoreForm` begins with this.
+pub const FORM_LABEL: &str = "restore, ";
 pub const QUARANTINE: Duration = Duration::from_secs(8);
 const INTERRUPTED: Range<Duration> = Duration::from_micros(100)..Duration::from_secs(1);
 const WITH_STORE: f64 = 0.4;
+const WITH_FORM: f64 = 0.6;
 const WITH_OLD_DISKS: f64 = 0.5;
 /// Later copies only take longer to read.
 const COPIED_WITHIN_MS: u64 = 60_000;
@@ -88,6 +92,41 @@ pub struct RestorePlan {
     /// Earlier attempts on the first node lose their power so long after their first write.
     #[serde(default)]
     pub interruptions_micros: Vec<u64>,
+    /// The same point is then restored in these ways, too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub forms: Vec<RestoreForm>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+#[serde(rename_all = "snake_case")]
+pub enum RestoreForm {
+    /// `--topic --as`, while nodes of the cluster crash.
+    TopicIntoCluster,
+    /// `--topic --as --data-dir`.
+    TopicIntoNodes,
+    /// `--exclude`.
+    WithoutTopic,
+    /// `--skip-damaged`, after the loss of a segment.
+    SkipDamaged,
+    /// One of three nodes is not restored, and starts empty.
+    ForgottenNode,
+    /// With `--at` and without it, after the loss of points.
+    LostPoints,
+}
+
+impl RestoreForm {
+    pub fn all() -> &'static [RestoreForm] {
+        RestoreForm::value_variants()
+    }
+
+    /// A batch counts under this name how often the form was judged.
+    pub fn label(self) -> String {
+        format!("{FORM_LABEL}{self:?}")
+    }
+
+    fn draw_some(prng: &mut Prng) -> Vec<RestoreForm> {
+        RestoreForm::all().iter().copied().filter(|_| prng.happens(WITH_FORM)).collect()
+    }
 }
 
 impl Plan {
@@ -143,6 +182,7 @@ impl Plan {
             interruptions_micros: (0..prng.between(0..4))
                 .map(|_| prng.log_duration(INTERRUPTED).as_micros() as u64)
                 .collect(),
+            forms: RestoreForm::draw_some(&mut Prng::stream(self.seed, Subsystem::Plan, 247, 0)),
         };
         for (name, values) in [
             ("object.store.merge.segments", &[2, 4, 16][..]),

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::{Answer, Entry, HistoryEvent, Operation};
 use crate::plan::operations;
+use crate::plan::store::RestoreForm;
 use ottla::types::cold::ColdCollect;
 
 /// All that should come about in some run of a batch.
@@ -97,6 +98,9 @@ const MESSAGE_TOO_LARGE: i16 = 10;
 pub fn count(entries: &[Entry]) -> BTreeMap<String, u64> {
     let mut coverage: BTreeMap<String, u64> =
         NAMES.iter().map(|name| (name.to_string(), 0)).cold_collect();
+    for form in RestoreForm::all() {
+        coverage.insert(format!("compared: {}", form.label()), 0);
+    }
     for operation in operations::Operation::all() {
         coverage.insert(format!("compared: {}", operation.label()), 0);
     }
@@ -222,7 +226,10 @@ mod tests {
         let process = "admin-0".to_string();
         let what = HistoryEvent::Denied { op: 0, code: 3 };
         let coverage = count(&[Entry { at: 0, process, node: None, what }]);
-        assert_eq!(coverage.len(), NAMES.len() + operations::Operation::all().len());
+        assert_eq!(
+            coverage.len(),
+            NAMES.len() + RestoreForm::all().len() + operations::Operation::all().len()
+        );
         assert_eq!((coverage["produced"], coverage["denied"]), (0, 1));
     }
 

@@ -67,6 +67,8 @@ struct Progress {
     /// By kind and node.
     copying: BTreeMap<(CopyKind, usize), Copying>,
     past_requests: stale::PastRequests,
+    /// How many forbidden copies were refused. A large batch fails if none of a kind got a response.
+    refusals: BTreeMap<String, u64>,
 }
 
 impl Nemesis {
@@ -131,6 +133,10 @@ impl Nemesis {
 
     pub fn struck(&self) -> BTreeMap<Class, u64> {
         self.progress.lock().unwrap().struck.clone()
+    }
+
+    pub fn refusals(&self) -> BTreeMap<String, u64> {
+        self.progress.lock().unwrap().refusals.clone()
     }
 
     pub fn missed(&self) -> u64 {

@@ -2,14 +2,16 @@
 //! which the first had made by then.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use ottla::env::disk::Disk;
 use ottla::env::erased::DynEnv;
 use ottla::remote::bucket::{Bucket, RemoteError};
 use ottla::remote::format::point_key;
 use ottla::remote::point::RestorePoint;
-use ottla::remote::point_reader::PointReader;
+use ottla::remote::point_reader::{PointReader, StoredLog};
 use ottla::server::format::FirstVoters;
 use ottla::server::restore::layout::RestoreOptions;
 use ottla::types::cold::{ColdCollect, ColdFromIter};
@@ -26,13 +28,16 @@ use crate::invariants::{Invariant, Violation};
 use crate::net::link::Link;
 use crate::plan::clients::TransactorPlan;
 use crate::plan::store::RestorePlan;
-use crate::plan::{NodePlan, NodeRole, Plan};
+use crate::plan::{DATA_DIR, NodePlan, NodeRole, Plan};
 use crate::store::Objects;
 use crate::workload::{self, Role, Workload};
 use crate::world::{Kill, Program, Running, World, client_program, id_of};
 use ottla::env::Env;
 
+mod committed;
+mod forms;
 mod interrupted;
+mod lost_points;
 mod old_disks;
 
 /// The restore points expire, and a full sweep follows.
@@ -41,6 +46,9 @@ const CLIENT_MAX: Duration = Duration::from_secs(300);
 /// After the faults, an operator looks so often for gaps between the store and the disks.
 const GAP_LOOKS: u32 = 12;
 const GAP_PATIENCE: Duration = Duration::from_secs(10);
+/// All nodes are restored within this time, and start only then.
+const RESTORE_TIME: Duration = Duration::from_secs(30);
+const FORGOTTEN_FOR: Duration = Duration::from_secs(15);
 const SECOND_URL: &str = "s3://bucket/second";
 const SECOND_CLUSTER_ID: &str = "restored-cluster";
 
@@ -121,19 +129,18 @@ pub async fn check_remains(
     checker: &Arc<StateChecker>,
     remains: &Remains,
     history: &[Entry],
-) -> Result<Vec<&'static str>, Violation> {
+) -> Result<Vec<String>, Violation> {
     let mut compared = Vec::new();
     let snapshots = std::mem::take(&mut *remains.snapshots.lock().unwrap());
     if let Some(planned) = plan.store.as_ref().and_then(|store| store.old_disks.as_ref())
         && let Ok(snapshots) = snapshots.try_into()
     {
         end_cluster(first, plan);
-        compared = Box::pin(old_disks::check(first, plan, checker, planned, &snapshots)).await?;
+        let checks = Box::pin(old_disks::check(first, plan, checker, planned, &snapshots)).await?;
+        compared.extend(checks.into_iter().map(str::to_owned));
     }
 
-    if Box::pin(restore_and_check(first, plan, checker, remains, history)).await? {
-        compared.push("restored cluster");
-    }
+    compared.extend(Box::pin(restore_and_check(first, plan, checker, remains, history)).await?);
     Ok(compared)
 }
 
@@ -144,25 +151,25 @@ fn end_cluster(world: &World, plan: &Plan) {
     }
 }
 
-/// Returns whether there was a complete point to restore.
+/// Returns what was compared, which is nothing without a complete point.
 async fn restore_and_check(
     first: &World,
     plan: &Plan,
     checker: &Arc<StateChecker>,
     remains: &Remains,
     history: &[Entry],
-) -> Result<bool, Violation> {
+) -> Result<Vec<String>, Violation> {
     let objects = remains.objects.lock().unwrap().take();
     let (Some(planned), Some(objects)) =
         (plan.store.as_ref().and_then(|it| it.restore.as_ref()), objects)
     else {
-        return Ok(false);
+        return Ok(Vec::new());
     };
     end_cluster(first, plan);
     checker.check_points(&objects, &checker.sample_points(&objects))?;
 
-    let second = SecondCluster::new(first, plan, planned, objects);
-    let SecondCluster { world, plan, chosen } = second.clone();
+    let second = SecondCluster::new(first, plan, planned, objects.clone());
+    let SecondCluster { world, plan, chosen, .. } = second.clone();
     let (verifying, found, given) = (checker.clone(), chosen.clone(), plan.clone());
     run_to_end(
         &world,
@@ -181,7 +188,7 @@ async fn restore_and_check(
     )
     .await?;
     let Some(instant) = chosen.get().and_then(|it| checker.instant_of(it.id.number)) else {
-        return Ok(false);
+        return Ok(Vec::new());
     };
     second.start().await?;
     let earlier = history.iter().take_while(|it| u128::from(it.at) < instant.as_nanos()).cloned();
@@ -190,7 +197,10 @@ async fn restore_and_check(
     history::check_restored(&whole).map_err(|it| {
         inconsistent(format!("restored as of {instant:?}: {:?}: {}", it.invariant, it.evidence))
     })?;
-    Ok(true)
+
+    let mut compared = Box::pin(forms::check(&second, &objects)).await?;
+    compared.push("restored cluster".to_owned());
+    Ok(compared)
 }
 
 /// In a world of its own, with a copy of the store.
@@ -200,6 +210,16 @@ pub struct SecondCluster {
     pub plan: Arc<Plan>,
     /// To be set before the start.
     pub chosen: Arc<OnceLock<RestorePoint>>,
+    variation: Variation,
+    /// The logs whose holes the restores have reported.
+    damaged: Arc<Mutex<Vec<StoredLog>>>,
+}
+
+/// How a restore differs from that of a whole cluster.
+#[derive(Clone, Default)]
+struct Variation {
+    options: RestoreOptions,
+    forgotten_node: Option<usize>,
 }
 
 impl SecondCluster {
@@ -209,6 +229,10 @@ impl SecondCluster {
         planned: &RestorePlan,
         objects: Objects,
     ) -> SecondCluster {
+        SecondCluster::varied(first, second_plan(plan, planned), objects, Variation::default())
+    }
+
+    fn varied(first: &World, plan: Plan, objects: Objects, variation: Variation) -> SecondCluster {
         let world = first.beside();
         world.network.with_links(|links| links.set_usual(Link::FAST));
         world.store.with_objects(|all| *all = objects);
@@ -218,8 +242,14 @@ impl SecondCluster {
             }
         })));
 
-        let plan = Arc::new(second_plan(plan, planned));
-        let second = SecondCluster { world, plan, chosen: Arc::default() };
+        let plan = Arc::new(plan);
+        let second = SecondCluster {
+            world,
+            plan,
+            chosen: Arc::default(),
+            variation,
+            damaged: Arc::default(),
+        };
         for (node, planned) in second.plan.nodes.iter().enumerate() {
             let given = second.clone();
             let program =
@@ -239,6 +269,10 @@ impl SecondCluster {
             self.interrupt_restore(Duration::from_micros(micros)).await?;
         }
 
+        self.start_nodes().await
+    }
+
+    async fn start_nodes(&self) -> Result<(), Violation> {
         let SecondCluster { world, plan, .. } = self;
         (0..plan.nodes.len()).for_each(|node| world.start(node));
         wait_until(world, plan.nodes.len(), "the start", || {
@@ -262,18 +296,34 @@ impl SecondCluster {
     async fn restore_and_serve(self, env: SimEnv, node: usize) -> Result<(), String> {
         let env = env.with_bounds(self.plan.bounds.clone());
         let begun = env.scheduler().now();
+        if self.variation.forgotten_node == Some(node) {
+            // The restored nodes would refuse a cluster that an empty one has begun.
+            env.scheduler().sleep(RESTORE_TIME + FORGOTTEN_FOR).await;
+        } else if !env.disk().exists(&Path::new(DATA_DIR).join("meta.properties")).unwrap_or(false)
+        {
+            self.restore(&DynEnv::new(env.clone()), node).await?;
+            env.scheduler().sleep_until(begun + RESTORE_TIME).await;
+        }
+
+        Box::pin(broker::run(env, &self.plan, node, false)).await
+    }
+
+    async fn open_point(&self, env: &DynEnv) -> Result<PointReader, String> {
         let point = self.chosen.get().cloned().expect("it is chosen first");
-        let bucket = source(&DynEnv::new(env.clone()), &self.plan)?;
-        let reader = PointReader::open(&bucket, point).await.map_err(|error| error.to_string())?;
+        PointReader::open(&source(env, &self.plan)?, point).await.map_err(|error| error.to_string())
+    }
+
+    async fn restore(&self, env: &DynEnv, node: usize) -> Result<(), String> {
+        let reader = self.open_point(env).await?;
         let options = RestoreOptions {
             brokers: self.plan.brokers().map(id_of).cold_collect(),
             downloads: self.planned().downloads,
             starts_fast: !self.planned().downloads,
-            ..RestoreOptions::default()
+            ..self.variation.options.clone()
         };
 
         let start = broker::settings(&self.plan, node)?;
-        ottla::server::restore::restore(
+        let restored = ottla::server::restore::restore(
             &reader,
             (&start, &FirstVoters::Configured),
             &options,
@@ -282,9 +332,8 @@ impl SecondCluster {
         .await
         .map_err(|error| error.to_string())?;
 
-        // All nodes are restored before one starts.
-        env.scheduler().sleep_until(begun + Duration::from_secs(30)).await;
-        Box::pin(broker::run(env, &self.plan, node, false)).await
+        self.damaged.lock().unwrap().extend(restored.damaged);
+        Ok(())
     }
 }
 
@@ -303,7 +352,7 @@ fn second_plan(first: &Plan, restore: &RestorePlan) -> Plan {
         ..first.clone()
     };
     plan.options.retain(|name, _| {
-        !["replication.factor", "min.isr", "object.store.url", "backup.enable"]
+        !["replication.factor", "min.isr", "object.store.url", "backup.enable", "system.enable"]
             .iter()
             .any(|it| name.ends_with(it))
     });
@@ -333,6 +382,7 @@ async fn verify_and_choose(
     }
     let complete: Vec<u64> =
         kept.iter().copied().filter(|it| checker.instant_of(*it).is_some()).collect();
+    let complete = with_open_transactions(bucket, complete).await?;
     let (number, mut chosen) =
         (complete.get(bucket.env.random_u64() as usize % complete.len().max(1)).copied(), None);
     for at in
@@ -350,6 +400,21 @@ async fn verify_and_choose(
         chosen = chosen.or((Some(at) == number).then_some(reader.point));
     }
     Ok(chosen)
+}
+
+/// These points are the hardest to restore. If there are none, all `numbers` are returned.
+async fn with_open_transactions(
+    bucket: &Bucket,
+    numbers: Vec<u64>,
+) -> Result<Vec<u64>, RemoteError> {
+    let mut open = Vec::new();
+    for &number in &numbers {
+        let point = bucket.point(number).await?;
+        if point.partitions.values().any(|partition| partition.cut.has_open_transaction()) {
+            open.push(number);
+        }
+    }
+    Ok(if open.is_empty() { numbers } else { open })
 }
 
 async fn run_clients(

@@ -200,6 +200,7 @@ fn run_on_this_thread(plan: Plan, kept_max: usize, until: Option<Duration>) -> R
     let history = workload.as_ref().map(|workload| workload.history.entries()).unwrap_or_default();
     let checker = remains.checker.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     let mut coverage = coverage::count(&history);
+    coverage.extend(nemesis.iter().flat_map(Nemesis::refusals));
     coverage.extend(checker.iter().flat_map(|checker| checker.reached()));
     coverage.extend(remains.last_copy.get().into_iter().flat_map(|checker| checker.coverage()));
     if !plan.faults.is_empty() {
@@ -358,7 +359,7 @@ async fn run_last_steps(
     let history = workload.history.entries();
     let compared = restore::check_remains(world, plan, checker, backup, &history).await;
     for action in compared.map_err(violation_failure)? {
-        let event = HistoryEvent::Compared { action: action.to_string() };
+        let event = HistoryEvent::Compared { action };
         workload.history.add(world.now().as_nanos() as u64, "restore", event);
     }
     Ok(())

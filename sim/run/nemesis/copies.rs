@@ -87,6 +87,9 @@ impl Nemesis {
     }
 
     async fn expect_refusal(&self, copy: Forbidden) {
+        let label = format!("refused copies, {:?}", copy.invariant);
+        self.progress.lock().unwrap().refusals.entry(label.clone()).or_default();
+
         let response = tokio::select! {
             biased;
             Ok(response) = self.exchange(&copy) => response,
@@ -98,6 +101,7 @@ impl Nemesis {
         let what = format!("{api} version {version} of {}", copy.sender);
         if !fields.expect("the node's traffic is checked").has_success() {
             self.world.record("nemesis", format!("node {node} refuses {what}"));
+            *self.progress.lock().unwrap().refusals.entry(label).or_default() += 1;
         } else if self.budget.is_intact() {
             Violation::new(copy.invariant, format!("node {node} has served {what}")).raise();
         }

@@ -1,0 +1,58 @@
+//! The store loses the point that a restore would take. The restore must not go on with an older one.
+
+use std::collections::BTreeSet;
+
+use ottla::remote::format::point_key;
+use ottla::remote::point::PointId;
+use ottla::server::restore::choice::{Points, Reporter, Selector, Wanted};
+
+use super::{SecondCluster, inconsistent};
+use crate::broker::source;
+use crate::check::objects::format::Catalog;
+use crate::check::objects::{Key, StoreReader};
+use crate::invariants::Violation;
+use crate::plan::store::STORE_URL;
+use crate::prng::Prng;
+
+/// Returns whether there was a point to lose.
+pub(super) async fn check(cluster: &SecondCluster, prng: &mut Prng) -> Result<bool, Violation> {
+    let store = &cluster.world.store;
+    let at = cluster.chosen.get().map(|point| point.id.time_ms).filter(|_| prng.happens(0.5));
+    let selector = Selector { at, point: None };
+
+    // Nothing tells of a point that is lost before the catalog lists it.
+    let catalog = store.with_objects(|objects| StoreReader(objects).load(Key::Catalog));
+    let listed_end = catalog.map_or(0, |Catalog { end, .. }| end);
+    let meant = choose(cluster, selector).await?;
+    let Some(meant) = meant.filter(|point| point.number < listed_end) else { return Ok(false) };
+
+    for number in (0..=meant.number).rev().take(1 + prng.index(3)) {
+        let url = format!("{STORE_URL}/{}", point_key(number));
+        store.with_objects(|objects| match objects.get_mut(&url) {
+            Some(bytes) if prng.happens(0.5) => bytes.truncate(prng.index(bytes.len())),
+            _ => drop(objects.remove(&url)),
+        });
+    }
+
+    match choose(cluster, selector).await? {
+        // After a clock went back, an earlier point may have the very time that was asked for.
+        Some(taken) if Some(taken.time_ms) == at => Ok(true),
+        Some(taken) if taken.time_ms != meant.time_ms => Err(inconsistent(format!(
+            "{selector:?} means {meant:?}, and after its loss a restore takes {taken:?}"
+        ))),
+        _ => Ok(true),
+    }
+}
+
+/// `None` if the command fails.
+async fn choose(cluster: &SecondCluster, selector: Selector) -> Result<Option<PointId>, Violation> {
+    let plan = cluster.plan.clone();
+    let choosing = cluster.ask("the choice of a point", async move |client| {
+        let Ok(points) = Points::open(source(client.env(), &plan)?).await else { return Ok(None) };
+
+        let reporter = Reporter { on_warning: &|_| (), on_searched: &drop };
+        let opened = selector.open(&points, Wanted::AllBut(&BTreeSet::new()), reporter).await;
+        Ok(opened.ok().map(|reader| reader.point.id))
+    });
+    choosing.await
+}
