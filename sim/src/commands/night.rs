@@ -10,10 +10,13 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
+use super::batch::Mix;
 use super::run::is_overdone;
+use super::summary::CoverageTotals;
 use super::{artifacts, batch, process, shrink};
 use crate::invariants::Kind;
 use crate::plan::Plan;
+use crate::plan::draw::stories::STORY_MS;
 use crate::run::{Failure, Report};
 
 const LINE_EVERY: Duration = Duration::from_secs(30);
@@ -48,6 +51,7 @@ struct Night {
 struct Tally {
     runs: usize,
     vacuous: usize,
+    coverage: CoverageTotals,
     /// By the signature that the shrinker preserves.
     findings: BTreeMap<String, Finding>,
 }
@@ -82,7 +86,12 @@ pub fn run(arguments: &Arguments) -> i32 {
         println!("{signature}\n  in {runs} runs, first with seed {first_seed}\n  {replay_command}");
     }
     println!("{}", tally.line());
-    tally.exit_code()
+
+    let mix = if night.faults_ms >= STORY_MS { Mix::Whole } else { Mix::Narrowed };
+    for name in tally.coverage.never_reached(mix) {
+        println!("never reached: {name}");
+    }
+    tally.exit_code(mix)
 }
 
 impl Night {
@@ -132,6 +141,7 @@ impl Tally {
     /// Returns the signature of a failure that is the first of its kind.
     fn add(&mut self, report: &Report) -> Option<String> {
         self.runs += 1;
+        self.coverage.add(report);
         self.vacuous += usize::from(report.failure.as_ref().is_some_and(Failure::is_vacuous));
 
         let failure = report.failure.as_ref().filter(|_| report.is_bad())?;
@@ -148,15 +158,17 @@ impl Tally {
     }
 
     fn line(&self) -> String {
-        let Tally { runs, vacuous, findings } = self;
+        let Tally { runs, vacuous, findings, .. } = self;
         let failures: usize = findings.values().map(|finding| finding.runs).sum();
 
         format!("{runs} seeds, {vacuous} vacuous, {failures} failures of {} kinds", findings.len())
     }
 
     /// That of the gravest failure, as for a batch.
-    fn exit_code(&self) -> i32 {
-        let is_vacuous = self.runs == 0 || is_overdone(self.vacuous, self.runs);
+    fn exit_code(&self, mix: Mix) -> i32 {
+        let is_vacuous = self.runs == 0
+            || is_overdone(self.vacuous, self.runs)
+            || !self.coverage.never_reached(mix).is_empty();
         let kinds = self.findings.values().map(|finding| finding.kind);
 
         kinds.chain(is_vacuous.then_some(Kind::Harness)).min().map_or(0, |kind| kind as i32)
@@ -192,19 +204,29 @@ mod tests {
         assert!(tally.add(&failed(Kind::Liveness, "producer-0 waits")).is_some());
 
         assert_eq!(tally.line(), "4 seeds, 0 vacuous, 3 failures of 2 kinds");
-        assert_eq!(tally.exit_code(), Kind::Liveness as i32);
+        assert_eq!(tally.exit_code(Mix::Whole), Kind::Liveness as i32);
     }
 
     #[test]
     fn a_night_that_has_checked_nothing_fails() {
         let mut tally = Tally::default();
-        assert_eq!(tally.exit_code(), Kind::Harness as i32);
+        assert_eq!(tally.exit_code(Mix::Whole), Kind::Harness as i32);
 
         assert!(tally.add(&failed(Kind::Harness, "a vacuous run")).is_none());
-        assert_eq!(tally.exit_code(), Kind::Harness as i32);
+        assert_eq!(tally.exit_code(Mix::Whole), Kind::Harness as i32);
 
         tally.add(&Report::default());
-        assert_eq!(tally.exit_code(), 0);
+        assert_eq!(tally.exit_code(Mix::Whole), 0);
+    }
+
+    #[test]
+    fn a_long_night_in_which_no_fault_has_struck_fails() {
+        let mut tally = Tally::default();
+        for _ in 0..1000 {
+            tally.add(&Report::default());
+        }
+
+        assert_eq!(tally.exit_code(Mix::Whole), Kind::Harness as i32);
     }
 
     #[test]

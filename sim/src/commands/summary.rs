@@ -15,9 +15,9 @@ use crate::plan::draw::interruptions::INTERRUPTED_EVERY;
 use crate::plan::fault::Class;
 use crate::plan::features::Feature;
 use crate::plan::operations;
+use crate::plan::store::FORM_LABEL;
 use crate::run::Report;
 use crate::triggers::Milestone;
-use ottla::types::cold::ColdCollect;
 
 /// Fewer seeds may well leave something out. Small worlds do not count: they lack most clients.
 const SEEDS_THAT_REACH_ALL: usize = 300;
@@ -114,29 +114,53 @@ fn run<'a>(report: &'a Report, arguments: &Arguments) -> Run<'a> {
 /// Classes of faults and kinds of work that no run of a large batch came to: it tested less than it
 /// seems. A run that failed came to nothing more, so that a batch is judged when all are sound.
 pub fn never_reached(reports: &[Report], mix: Mix) -> Vec<String> {
-    let is_sound = reports.iter().all(|report| !report.is_bad());
-    let large_plans = reports.iter().filter(|report| !report.is_small).count();
-    if large_plans < SEEDS_THAT_REACH_ALL || !is_sound || mix == Mix::WithoutBudget {
-        return vec![];
-    }
-    // A batch of single nodes has no faults of addresses.
-    let expected = Class::ALL.iter().filter(|class| **class != Class::Addresses);
-    let mut reached: BTreeMap<String, u64> =
-        expected.map(|class| (format!("{class:?}"), 0)).cold_collect();
-    for report in reports {
-        let faults = report.faults.iter().map(|(class, count)| (format!("{class:?}"), count));
-        let coverage = report.coverage.iter().map(|(name, count)| (name.clone(), count));
-        for (name, count) in faults.chain(coverage) {
-            *reached.entry(name).or_default() += count;
+    let mut totals = CoverageTotals::default();
+    reports.iter().for_each(|report| totals.add(report));
+    totals.never_reached(mix)
+}
+
+/// The faults and the coverage of many runs. Its size does not grow with their number.
+#[derive(Default)]
+pub struct CoverageTotals {
+    counts: BTreeMap<String, u64>,
+    large_plans: usize,
+    has_failure: bool,
+}
+
+impl CoverageTotals {
+    pub fn add(&mut self, report: &Report) {
+        self.has_failure |= report.is_bad();
+        self.large_plans += usize::from(!report.is_small);
+
+        // A batch of single nodes has no faults of addresses.
+        for class in Class::ALL.iter().filter(|class| **class != Class::Addresses) {
+            *self.counts.entry(format!("{class:?}")).or_default() +=
+                report.faults.get(class).unwrap_or(&0);
+        }
+        for (name, count) in &report.coverage {
+            *self.counts.entry(name.clone()).or_default() += count;
         }
     }
-    let branches = bounds::coverage(&BTreeMap::new());
-    let needs_branches = mix == Mix::Whole && large_plans >= SEEDS_THAT_TAKE_ALL_BRANCHES;
-    // Only small worlds have an operator, and some mixes have no small worlds.
-    let is_rare = |name: &String| branches.contains_key(name) || name.contains(operations::LABEL);
-    let is_due = |name| needs_branches || !is_rare(name);
-    let missed = reached.iter().filter(|(name, count)| **count == 0 && is_due(*name));
-    missed.map(|(name, _)| name.clone()).collect()
+
+    pub fn never_reached(&self, mix: Mix) -> Vec<String> {
+        if self.large_plans < SEEDS_THAT_REACH_ALL || self.has_failure || mix == Mix::WithoutBudget
+        {
+            return vec![];
+        }
+
+        let branches = bounds::coverage(&BTreeMap::new());
+        let needs_branches = mix == Mix::Whole && self.large_plans >= SEEDS_THAT_TAKE_ALL_BRANCHES;
+        // Only small worlds have an operator, and some mixes have no small worlds. Short runs have
+        // too little in their store for some forms of a restore.
+        let is_rare = |name: &String| {
+            branches.contains_key(name)
+                || name.contains(operations::LABEL)
+                || name.contains(FORM_LABEL)
+        };
+        let is_due = |name| needs_branches || !is_rare(name);
+        let missed = self.counts.iter().filter(|(name, count)| **count == 0 && is_due(*name));
+        missed.map(|(name, _)| name.clone()).collect()
+    }
 }
 
 /// The branches of long work that no run took.
