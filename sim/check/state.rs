@@ -276,6 +276,10 @@ impl StateChecker {
         known.unwrap_or_else(|| state.voters.iter().copied().collect())
     }
 
+    pub fn voters_of_leaders(&self) -> Vec<BTreeSet<usize>> {
+        self.state.lock().unwrap().quorum.voters_of_leaders.clone()
+    }
+
     /// The committed metadata.
     pub fn image(&self) -> Arc<MetadataImage> {
         self.state.lock().unwrap().metadata.image().clone()

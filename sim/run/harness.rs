@@ -1,6 +1,6 @@
 //! What clients need from the simulated run around them: time, a trace, a look at the disk.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -123,6 +123,10 @@ impl Harness for SimHarness {
 
     fn published(&self, node: usize) -> Offset {
         self.checker.published(node)
+    }
+
+    fn voters_of_leaders(&self) -> Vec<BTreeSet<usize>> {
+        self.checker.voters_of_leaders()
     }
 
     fn committed_image(&self) -> Arc<MetadataImage> {

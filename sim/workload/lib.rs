@@ -10,7 +10,7 @@
 
 #![cfg(madsim)]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
@@ -308,6 +308,10 @@ pub trait Harness: Send + Sync {
     /// The broker on `node` serves the metadata below this offset.
     fn published(&self, _node: usize) -> Offset {
         Offset(0)
+    }
+    /// Each set of voters that a leader of the quorum has had in force, the oldest first.
+    fn voters_of_leaders(&self) -> Vec<BTreeSet<usize>> {
+        Vec::new()
     }
     fn committed_image(&self) -> Arc<MetadataImage> {
         Arc::default()

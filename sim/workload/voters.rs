@@ -1,5 +1,6 @@
 //! Takes their votes from controllers, as an administrator does. They ask for them again by themselves.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ottla::admin::survey::Survey;
@@ -17,6 +18,7 @@ use ottla::protocol::messages::remove_raft_voter_request::RemoveRaftVoterRequest
 use ottla::protocol::wire::Text;
 
 use super::Workload;
+use crate::invariants::Invariant::DescriptionsMatchCluster;
 use crate::net::address_of;
 use crate::plan::CONTROLLER_PORT;
 use crate::world::id_of;
@@ -33,7 +35,8 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str) {
             return;
         }
         if !workload.plan.operations.is_empty() {
-            let outcome = Box::pin(remove_and_add(&Admin::new(&client), change.node)).await;
+            let outcome =
+                Box::pin(remove_and_add(workload, &Admin::new(&client), change.node)).await;
             workload.note(name, format!("removes and adds voter {}: {outcome:?}", change.node));
             continue;
         }
@@ -44,17 +47,45 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str) {
     }
 }
 
-/// The code of the commands. The second one races with the controller's own request for a vote.
-async fn remove_and_add(admin: &Admin, node: usize) -> Result<(), Error> {
+/// The code of the commands. An addition races with the controller's own request for a vote.
+async fn remove_and_add(workload: &Workload, admin: &Admin, node: usize) -> Result<(), Error> {
     let id = id_of(node).0;
     let survey = Survey::take(admin).await?;
     if survey.voters().len() >= VOTERS_MIN {
-        Voter::removable(&survey, id)?.remove(admin).await?;
+        let voter = Voter::removable(&survey, id)?;
+        judge(workload, voter.remove(admin), |voters| !voters.contains(&node)).await?;
+
+        let other = (node + 1) % workload.plan.nodes.len();
+        if voter.add(admin, listeners_of(other)).await.is_ok() {
+            let evidence = format!("node {node} gets a vote at the address of node {other}");
+            workload.broken(DescriptionsMatchCluster, evidence);
+        }
     }
 
+    let voter = Voter::addable(&Survey::take(admin).await?, id)?;
+    judge(workload, voter.add(admin, listeners_of(node)), |voters| voters.contains(&node)).await
+}
+
+/// A change that succeeds must have been made by some leader meanwhile. It may be undone already.
+async fn judge(
+    workload: &Workload,
+    change: impl Future<Output = Result<(), Error>>,
+    is_done: impl Fn(&BTreeSet<usize>) -> bool,
+) -> Result<(), Error> {
+    let earlier = workload.harness.voters_of_leaders().len();
+    change.await?;
+
+    let since = workload.harness.voters_of_leaders().split_off(earlier);
+    if !since.iter().any(is_done) {
+        let evidence = format!("a change of the voters succeeds, and they were only {since:?}");
+        workload.broken(DescriptionsMatchCluster, evidence);
+    }
+    Ok(())
+}
+
+fn listeners_of(node: usize) -> Vec<Listener> {
     let host = address_of(node).to_string().into();
-    let listeners = vec![Listener { name: "CONTROLLER".into(), host, port: CONTROLLER_PORT }];
-    Voter::addable(&Survey::take(admin).await?, id)?.add(admin, listeners).await
+    vec![Listener { name: "CONTROLLER".into(), host, port: CONTROLLER_PORT }]
 }
 
 /// The quorum, as its leader describes it.

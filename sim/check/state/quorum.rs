@@ -29,6 +29,8 @@ pub struct Quorum {
     /// The latest epoch in which others were told something by a node.
     epochs: BTreeMap<usize, LeaderEpoch>,
     voters: BTreeMap<usize, VotersInForce>,
+    /// Each set of voters that a leader has had in force, the oldest first.
+    pub voters_of_leaders: Vec<BTreeSet<usize>>,
     /// The node that led the latest epoch.
     pub latest_leader: Option<usize>,
 }
@@ -58,6 +60,7 @@ impl Quorum {
             return broken(VotersChangeOneByOne, evidence);
         }
         let before = self.voters.insert(node, now.clone());
+        self.voters_of_leaders.extend(self.voters_of(node).filter(|_| leads));
         let Some(before) = before.filter(|before| leads && before.voters != now.voters) else {
             return Ok(());
         };
