@@ -10,6 +10,8 @@ use crate::prng::Prng;
 /// The label of each operation begins with this.
 pub const LABEL: &str = "operator, ";
 
+const VERIFICATION: &str = "transaction.partition.verification.enable";
+
 /// Of the small worlds without a feature.
 const WITH_OPERATOR: f64 = 0.4;
 const OPERATIONS_MAX: u64 = 200;
@@ -31,6 +33,8 @@ pub enum Operation {
     RemoveMember,
     AbortTransaction,
     AbortHanging,
+    AbortOrphan,
+    RedriveUncommitted,
     RegisterSchema,
     SetLevel,
     DeleteSubject,
@@ -64,6 +68,8 @@ impl Plan {
         }
 
         self.draw_transaction_options(prng);
+        // A transaction can only hang if the broker does not ask its coordinator.
+        self.options.insert(VERIFICATION.to_owned(), "false".to_owned());
         let replicas = self.brokers().count().to_string();
         self.options.insert(schemas::REPLICATION_FACTOR.to_owned(), replicas);
 

@@ -4,11 +4,12 @@
 //! done, at once and after all faults (`DescriptionsMatchCluster`). Each command gets a resource of
 //! its own, so no late request of another one can undo that work.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ottla::admin::topics::{Creation, NewTopic};
 use ottla::admin::{Admin, Error, Limits};
+use ottla::client::Client;
 use ottla::client::shared::SharedClient;
 use ottla::env::Env;
 use ottla::env::clock::Clock;
@@ -26,12 +27,17 @@ mod metadata;
 mod registry;
 #[cfg(test)]
 mod tests;
+mod transactions;
 
 /// The groups and transactions use this topic, which has one partition.
 const TOPIC: &str = "commanded";
 
+const TIMEOUT_MS: i32 = 10_000;
+
 /// A slower request may have been forwarded twice, and the first copy may still arrive.
 const SET_UP_TIME_MAX: Duration = Duration::from_millis(400);
+const SET_UP_LIMITS: Limits =
+    Limits { read: SET_UP_TIME_MAX, change: SET_UP_TIME_MAX, retry: Duration::ZERO };
 
 /// What one command works with.
 #[derive(Clone)]
@@ -42,6 +48,8 @@ struct Case {
     admin: Admin,
     /// Creates what the command changes. It retries nothing, so a success leaves no request behind.
     set_up: Admin,
+    /// For what `Admin` does not do. Its Produce adds no partition to a transaction.
+    client: Arc<Mutex<Client<DynEnv>>>,
 }
 
 /// Finds out whether the work of a command is done.
@@ -65,8 +73,8 @@ pub async fn run(env: &DynEnv, workload: &Workload, name: &str) {
     let clock = env.clock();
     let client = workload.client(env, name);
     let admin = Admin::new(&client);
-    let limits = Limits { read: SET_UP_TIME_MAX, change: SET_UP_TIME_MAX, retry: Duration::ZERO };
-    let set_up = Admin::over(Arc::new(SharedClient::new(&client)), limits);
+    let set_up = Admin::over(Arc::new(SharedClient::new(&client)), SET_UP_LIMITS);
+    let old_client = Arc::new(Mutex::new(transactions::old_client(env, workload, name)));
     while ensure_topic(&admin, TOPIC).await.is_err() && !workload.is_healed() {
         clock.sleep(RETRY).await;
     }
@@ -84,6 +92,7 @@ pub async fn run(env: &DynEnv, workload: &Workload, name: &str) {
             number,
             admin: admin.clone(),
             set_up: set_up.clone(),
+            client: old_client.clone(),
         };
         let metadata_end = workload.harness.committed_image().provenance.end;
         let outcome = clock.timeout(Duration::from_millis(within_ms), case.run(operation)).await;
@@ -128,6 +137,8 @@ impl Case {
             Operation::RemoveMember => Box::pin(self.remove_member()),
             Operation::AbortTransaction => Box::pin(self.abort_transaction()),
             Operation::AbortHanging => Box::pin(self.abort_hanging()),
+            Operation::AbortOrphan => Box::pin(self.abort_orphan()),
+            Operation::RedriveUncommitted => Box::pin(self.redrive_uncommitted()),
             Operation::RegisterSchema => Box::pin(self.register_schema()),
             Operation::SetLevel => Box::pin(self.set_level()),
             Operation::DeleteSubject => Box::pin(self.delete_subject()),

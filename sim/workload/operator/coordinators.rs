@@ -1,35 +1,22 @@
-//! The commands that change groups and transactions.
+//! The commands that change groups.
 
 use std::collections::BTreeSet;
 
-use ottla::admin::cluster::{self, Partition, PartitionId};
+use ottla::admin::cluster::PartitionId;
 use ottla::admin::coordinators::Coordinators;
 use ottla::admin::groups::description::{self, Group};
 use ottla::admin::groups::{self, Kind, progress, reset};
-use ottla::admin::transactions::{self, hanging};
 use ottla::admin::{Error, check, only};
 use ottla::client::offsets::Position;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
-use ottla::protocol::messages::init_producer_id_request::InitProducerIdRequest;
-use ottla::protocol::messages::produce_request::{
-    PartitionProduceData, ProduceRequest, TopicProduceData,
-};
-use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
 use ottla::protocol::wire::Text;
-use ottla::types::{Offset, ProducerId};
+use ottla::types::Offset;
 
-use super::{Case, Proof, TOPIC};
+use super::{Case, Proof, TIMEOUT_MS, TOPIC};
 
 /// A group begins with this offset, which the topic never reaches.
 const FAR_OFFSET: i64 = 1_000_000;
-const TIMEOUT_MS: i32 = 10_000;
-
-/// The first record of a transaction.
-struct Written {
-    partition: Partition,
-    offset: i64,
-}
 
 impl Case {
     pub(super) async fn reset_offsets(&self) -> Result<Proof, Error> {
@@ -81,27 +68,6 @@ impl Case {
         }))
     }
 
-    pub(super) async fn abort_transaction(&self) -> Result<Proof, Error> {
-        self.begin_transaction().await?;
-
-        let open = transactions::describe(&self.admin, &self.name).await?;
-        transactions::abort(&self.admin, &open).await?;
-        Ok(Proof::Asked(|case| Box::pin(case.is_aborted())))
-    }
-
-    /// The coordinator knows this transaction, so the right result is a refusal.
-    pub(super) async fn abort_hanging(&self) -> Result<Proof, Error> {
-        let Written { partition, offset } = self.begin_transaction().await?;
-
-        match hanging::at(&self.admin, &partition, offset).await {
-            Err(Error::Conflict(_)) => Ok(Proof::Verdict { is_right: true }),
-            found => {
-                hanging::Hanging::abort(&found?, &self.admin).await?;
-                Ok(Proof::Verdict { is_right: false })
-            }
-        }
-    }
-
     fn group(&self) -> Group {
         Group { name: self.name.clone(), ..Group::default() }
     }
@@ -121,54 +87,6 @@ impl Case {
             Err(error) if error.is(ErrorCode::GroupIdNotFound) => Ok(None),
             group => Ok(Some(group?.members.len())),
         }
-    }
-
-    async fn is_aborted(&self) -> Result<bool, Error> {
-        match transactions::describe(&self.admin, &self.name).await {
-            // A clock that jumps lets the id expire.
-            Err(error) if error.is(ErrorCode::TransactionalIdNotFound) => Ok(true),
-            described => Ok(matches!(described?.state.as_str(), "Empty" | "CompleteAbort")),
-        }
-    }
-
-    async fn begin_transaction(&self) -> Result<Written, Error> {
-        let admin = &self.set_up;
-        let transactional_id = Some(Text::new(&self.name));
-        let init = InitProducerIdRequest {
-            transactional_id: transactional_id.clone(),
-            transaction_timeout_ms: TIMEOUT_MS,
-            ..InitProducerIdRequest::default()
-        };
-        let initializing = Coordinators::Transactions.submit(admin, &self.name, &init, |given| {
-            check(given.error_code, None)?;
-            Ok(Producer {
-                id: ProducerId(given.producer_id),
-                epoch: given.producer_epoch,
-                base_sequence: 0,
-            })
-        });
-        let producer = Some(initializing.await?);
-
-        let mut batch = BatchBuilder::new(BatchOptions {
-            producer,
-            transactional: true,
-            ..BatchOptions::default()
-        });
-        batch.push(NewRecord { timestamp_ms: admin.wall_ms(), ..NewRecord::default() });
-        let partition_data =
-            vec![PartitionProduceData { index: 0, records: Some(batch.build().into()) }];
-
-        let names = [TOPIC.to_owned()];
-        let topic_id = only(cluster::metadata(admin, Some(&names)).await?.topics)?.topic_id;
-        let partition = only(cluster::partitions(admin, Some(&names)).await?)?;
-        let topic_data = vec![TopicProduceData { name: TOPIC.into(), topic_id, partition_data }];
-        let request =
-            ProduceRequest { transactional_id, acks: -1, timeout_ms: TIMEOUT_MS, topic_data };
-
-        let response = admin.change(partition.leader, &request).await?;
-        let written = only(only(response.responses)?.partition_responses)?;
-        check(written.error_code, None)?;
-        Ok(Written { partition, offset: written.base_offset })
     }
 }
 

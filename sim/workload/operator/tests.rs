@@ -12,15 +12,15 @@ const READS: &str = "active_ids all_versions at between_brokers check check_sees
 
 /// These carry the requests of the others.
 const TRANSPORT: &str = "ask call call_each change join_all retry send sleep submit";
+const TRANSPORT_FILES: [&str; 4] = ["lib.rs", "coordinators.rs", "schemas.rs", "web.rs"];
 
 /// Methods, and steps of other operations, with the call in a workload that reaches them.
-const REACHED_BY: [(&str, &str); 14] = [
+const REACHED_BY: [(&str, &str); 13] = [
     ("hanging::abort", "Hanging::abort("),
     ("leaders::hold", "plan.follow("),
     ("options::alter_topics", "plan.start("),
     ("reassignment::follow", "plan.follow("),
     ("reassignment::start", "plan.start("),
-    ("removal::unregister", "removal::decommission("),
     ("throttle::remove_all", "reassignment::finish("),
     ("throttle::remove_from", "reassignment::finish("),
     ("throttle::set", "plan.start("),
@@ -46,9 +46,11 @@ fn each_operation_of_admin_that_changes_something_is_run_by_a_workload() {
 
     let mut operations = Vec::new();
     for (path, text) in sources(&root.join("../../src/admin")) {
+        let carries = TRANSPORT_FILES.iter().any(|file| path.ends_with(file));
+        let transport = if carries { TRANSPORT } else { "" };
         for declaration in text.split("pub async fn ").skip(1) {
             let name = declaration.split(['(', '<']).next().unwrap();
-            if !READS.split(' ').chain(TRANSPORT.split(' ')).any(|known| known == name) {
+            if !READS.split(' ').chain(transport.split(' ')).any(|known| known == name) {
                 operations.push(format!("{}::{name}", path.file_stem().unwrap().display()));
             }
         }
