@@ -126,7 +126,10 @@ impl Plan {
     /// Of so many nodes, if that is given, and with at least these features.
     pub fn draw_with(seed: u64, lasts_ms: u64, nodes: Option<usize>, with: &[Feature]) -> Plan {
         if nodes.is_none() && with.is_empty() && Plan::is_small_world(seed, lasts_ms) {
-            return Plan::draw_small_world(seed, lasts_ms);
+            return match Plan::is_small_without_budget(seed, lasts_ms) {
+                true => Plan { is_small: true, ..Plan::draw_without_budget(seed, lasts_ms) },
+                false => Plan::draw_small_world(seed, lasts_ms),
+            };
         }
         Plan::draw_large(seed, lasts_ms, nodes, with)
     }

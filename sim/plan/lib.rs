@@ -256,6 +256,10 @@ pub enum Move {
     ByCommand { command: commands::Command, within_ms: u64 },
     /// `ottla cluster can-stop` for each broker. Its verdicts are judged, and nothing is stopped.
     AskToStop,
+    /// An unclean election of the partition. It may cost records, so it is only drawn without a budget.
+    ElectUnclean,
+    /// The broker is unregistered if it is fenced, whatever replicas it has.
+    Unregister { node: usize },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -14,7 +14,7 @@ use ottla::protocol::messages::alter_partition_reassignments_request::{
 use ottla::protocol::messages::alter_replica_log_dirs_request::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
 };
-use ottla::protocol::messages::elect_leaders_request::ElectLeadersRequest;
+use ottla::protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
 use ottla::protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
 use ottla::protocol::messages::list_partition_reassignments_response::OngoingPartitionReassignment;
 use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
@@ -25,9 +25,14 @@ use super::transact::{copies, originals};
 use super::{Role, Workload};
 use crate::invariants::Invariant::DescriptionsMatchCluster;
 use crate::plan::{DATA_DIR, Move, PlannedMove, SECOND_DIR};
+use crate::world::id_of;
 
 mod can_stop;
 mod commands;
+
+/// The types of ElectLeaders.
+const PREFERRED: i8 = 0;
+const UNCLEAN: i8 = 1;
 
 const TIMEOUT_MS: i32 = 5000;
 /// A request that took this long may have been forwarded twice, and the first copy may still arrive.
@@ -92,7 +97,12 @@ impl<E: Env> Mover<'_, E> {
                 self.command(clock, command, Duration::from_millis(*within_ms)).await;
             }
             Move::AskToStop => self.ask_to_stop(clock).await,
-            Move::Elect => self.elect().await?,
+            Move::Elect => self.elect(PREFERRED, None).await?,
+            Move::ElectUnclean => {
+                let wanted = TopicPartitions { topic, partitions: vec![planned.partition] };
+                self.elect(UNCLEAN, Some(vec![wanted])).await?;
+            }
+            Move::Unregister { node } => Box::pin(self.unregister(id_of(*node))).await,
             Move::ToDirectory { second } => {
                 let dir = if *second { SECOND_DIR } else { DATA_DIR };
                 let code = self.relocate(&topic, planned.partition, dir).await?;
@@ -205,12 +215,13 @@ impl<E: Env> Mover<'_, E> {
         Ok(result.and_then(|result| result.partitions.first()).map(|it| it.error_code))
     }
 
-    async fn elect(&mut self) -> Result<(), CallError> {
-        let request = ElectLeadersRequest {
-            timeout_ms: TIMEOUT_MS,
-            topic_partitions: None,
-            ..Default::default()
-        };
+    async fn elect(
+        &mut self,
+        election_type: i8,
+        topic_partitions: Option<Vec<TopicPartitions>>,
+    ) -> Result<(), CallError> {
+        let request =
+            ElectLeadersRequest { election_type, topic_partitions, timeout_ms: TIMEOUT_MS };
         let answer = self.client.call(None, &request).await?;
         check_error_code(answer.error_code)?;
         let results = answer.replica_election_results.iter();

@@ -16,6 +16,7 @@ use ottla::protocol::messages::alter_partition_reassignments_request::AlterParti
 use ottla::protocol::messages::create_topics_request::CreateTopicsRequest;
 use ottla::protocol::messages::delete_records_request::DeleteRecordsRequest;
 use ottla::protocol::messages::delete_topics_request::DeleteTopicsRequest;
+use ottla::protocol::messages::elect_leaders_request::ElectLeadersRequest;
 use ottla::protocol::messages::incremental_alter_configs_request::IncrementalAlterConfigsRequest;
 use ottla::protocol::wire::DecodeError;
 use ottla::types::{Offset, TopicId};
@@ -23,6 +24,8 @@ use ottla::types::{Offset, TopicId};
 use crate::plan::Plan;
 
 const DEFAULT_RETENTION_MS: i64 = 7 * 24 * 3_600_000;
+
+const UNCLEAN_ELECTION: i8 = 1;
 
 /// In DeleteRecords: all that is committed.
 const HIGH_WATERMARK: Offset = Offset(-1);
@@ -35,6 +38,7 @@ pub struct Requests {
     deleted_ids: BTreeSet<TopicId>,
     deleted_records: BTreeMap<TopicPartition, BTreeSet<Offset>>,
     reassigned: BTreeSet<TopicPartition>,
+    elected_unclean: BTreeSet<TopicPartition>,
 }
 
 /// All that was ever requested of a partition.
@@ -74,6 +78,7 @@ impl Requests {
         let mut requested = self.topics.get(&name.topic).copied().unwrap_or(self.defaults);
         requested.deletion |= self.deleted_ids.contains(&topic);
         requested.reassignment = self.reassigned.contains(name);
+        requested.unclean_election |= self.elected_unclean.contains(name);
         requested
     }
 
@@ -93,6 +98,7 @@ impl Requests {
             ApiKey::CreateTopics => self.on_create_topics(&frame.body()?),
             ApiKey::AlterConfigs => self.on_alter_configs(&frame.body()?),
             ApiKey::IncrementalAlterConfigs => self.on_incremental_alter_configs(&frame.body()?),
+            ApiKey::ElectLeaders => self.on_elect_leaders(&frame.body()?),
             ApiKey::DeleteTopics => self.on_delete_topics(&frame.body()?),
             ApiKey::DeleteRecords => self.on_delete_records(&frame.body()?),
             ApiKey::AlterPartitionReassignments => self.on_reassignments(&frame.body()?),
@@ -149,6 +155,15 @@ impl Requests {
             for partition in &topic.partitions {
                 self.reassigned
                     .insert(TopicPartition::new(&*topic.name, partition.partition_index));
+            }
+        }
+    }
+
+    fn on_elect_leaders(&mut self, request: &ElectLeadersRequest) {
+        let topics = request.topic_partitions.iter().flatten();
+        for topic in topics.filter(|_| request.election_type == UNCLEAN_ELECTION) {
+            for &index in &topic.partitions {
+                self.elected_unclean.insert(TopicPartition::new(&*topic.topic, index));
             }
         }
     }

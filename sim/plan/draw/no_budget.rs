@@ -24,6 +24,8 @@ use crate::world::Kill;
 
 /// One in so many seeds of a single node has such a plan instead. The features need the clusters.
 const NO_BUDGET_EVERY: u64 = 8;
+/// So does one in so many seeds of a small world.
+const SMALL_WITHOUT_BUDGET_EVERY: u64 = 7;
 
 /// Node 0 is the only controller. It keeps its disk, because the checkers read the metadata there.
 const BROKERS: Range<usize> = 1..4;
@@ -76,6 +78,10 @@ impl Plan {
         seed % NO_BUDGET_EVERY == NO_BUDGET_EVERY / 2 && lasts_ms > 2 * CALM_MS && nodes == 1
     }
 
+    pub(super) fn is_small_without_budget(seed: u64, lasts_ms: u64) -> bool {
+        seed % SMALL_WITHOUT_BUDGET_EVERY == 3 && lasts_ms > 2 * CALM_MS
+    }
+
     pub fn draw_without_budget(seed: u64, lasts_ms: u64) -> Plan {
         let stream = |number| Prng::stream(seed, Subsystem::Plan, 230, number);
         let mut plan = Plan::draw_nodes(seed, lasts_ms, BROKERS.end, &mut stream(0));
@@ -94,6 +100,7 @@ impl Plan {
         }
         plan.draw_outages(&mut stream(7));
         plan.draw_damaged_objects(&mut stream(8));
+        plan.draw_forced_commands(&mut stream(10));
         plan.draw_extreme_options(broker(prng), &mut stream(9));
 
         plan.faults.retain(|planned| planned.at_ms < lasts_ms);
@@ -221,6 +228,27 @@ impl Plan {
                 let at_ms = prng.between(within_ms.clone());
                 self.moves.push(PlannedMove { at_ms, topic, partition, what });
             }
+        }
+    }
+
+    /// An impatient operator does not wait for a broker that is down.
+    fn draw_forced_commands(&mut self, prng: &mut Prng) {
+        if !prng.happens(0.3) {
+            return;
+        }
+
+        for planned in &self.faults {
+            let (Fault::Kill { node, down_ms, .. } | Fault::LoseDisk { node, down_ms }) =
+                planned.fault
+            else {
+                continue;
+            };
+            self.moves.push(PlannedMove {
+                at_ms: planned.at_ms + prng.between(down_ms / 2..down_ms + 1),
+                topic: prng.index(self.topics.len()),
+                partition: prng.index(PARTITIONS as usize) as i32,
+                what: prng.pick(&[Move::ElectUnclean, Move::Unregister { node }]).clone(),
+            });
         }
     }
 

@@ -86,8 +86,25 @@ impl<E: Env> Mover<'_, E> {
             admin.sleep(RETRY).await;
         }
 
-        let outcome = removal::decommission(admin, id).await.map(drop);
-        self.workload.note(self.name, format!("decommissions broker {id}: {outcome:?}"));
+        self.judge_removal(NodeId(id), removal::decommission(admin, id)).await;
+    }
+
+    pub(super) async fn unregister(&self, id: NodeId) {
+        self.judge_removal(id, removal::unregister(&Admin::new(&self.client), id.0)).await;
+    }
+
+    /// The broker may register again at once, but only with a new epoch.
+    async fn judge_removal<T>(&self, id: NodeId, command: impl Future<Output = Result<T, Error>>) {
+        let harness = &self.workload.harness;
+        let epoch = || harness.committed_image().broker(id).map(|broker| broker.epoch);
+        let before = epoch();
+
+        let outcome = command.await.map(drop);
+        self.workload.note(self.name, format!("unregisters broker {}: {outcome:?}", id.0));
+        if outcome.is_ok() && before.is_some() && epoch() == before {
+            let evidence = format!("broker {} counts as unregistered, and is registered", id.0);
+            self.workload.broken(DescriptionsMatchCluster, evidence);
+        }
     }
 
     fn check_done(&self, done: &Move) {
