@@ -8,6 +8,10 @@ use crate::prng::Prng;
 /// Of the plans that have moves, those in which commands make them.
 const WITH_COMMANDS: f64 = 0.5;
 
+/// Of the small worlds without moves, those in which `can-stop` runs all the time.
+const WITH_QUESTIONS: f64 = 0.5;
+const QUESTION_EVERY_MS: usize = 400;
+
 /// The coordinators' logs can only move if they are not on all brokers.
 const INTERNAL_REPLICATION_FACTORS: [&str; 3] = [
     "offsets.topic.replication.factor",
@@ -37,6 +41,17 @@ impl Plan {
         self.moves.iter().any(|planned| {
             matches!(planned.what, Move::ByCommand { command: Command::Drain { .. }, .. })
         })
+    }
+
+    /// A wrong verdict lasts only until the controller fences a broker, so it is asked for often.
+    pub(super) fn draw_questions(&mut self, prng: &mut Prng) {
+        if !self.moves.is_empty() || !prng.happens(WITH_QUESTIONS) {
+            return;
+        }
+
+        for at_ms in (0..self.lasts_ms).step_by(QUESTION_EVERY_MS) {
+            self.moves.push(PlannedMove { at_ms, topic: 0, partition: 0, what: Move::AskToStop });
+        }
     }
 
     /// Commands replace the single moves, whose client relies on being the only one that moves any.

@@ -8,6 +8,11 @@ use crate::prng::Prng;
 /// Of the clusters that can do without any one of their nodes.
 const SHARE: f64 = 0.4;
 
+/// The other kinds count on longer sessions than small worlds have.
+const OF_SMALL_WORLDS: [Lasting; 3] =
+    [Lasting::CutOff, Lasting::WithoutMetadata, Lasting::HangingDisk];
+const SHARE_OF_SMALL_WORLDS: f64 = 0.25;
+
 const WITH_DISK_HEALTH: f64 = 0.7;
 
 const KINDS: [Lasting; 6] = [
@@ -101,6 +106,23 @@ impl Plan {
                 prng,
             );
         }
+    }
+
+    /// Half of these worlds have no silence timeout, because no safeguard may depend on it.
+    pub(super) fn draw_lasting_in_small_world(&mut self, prng: &mut Prng) {
+        let has_commands = !self.moves.is_empty() || !self.operations.is_empty();
+        if !self.can_spare_any_node() || has_commands || !prng.happens(SHARE_OF_SMALL_WORLDS) {
+            return;
+        }
+
+        let kind = *prng.pick(&OF_SMALL_WORLDS);
+        if kind == Lasting::HangingDisk && !self.options.contains_key("log.dir.impaired.ms") {
+            return;
+        }
+        if prng.happens(0.5) {
+            self.options.remove("broker.silence.timeout.ms");
+        }
+        self.end_with(kind, self.lasts_ms - (self.lasts_ms / 4).min(10_000), prng);
     }
 
     fn end_with(&mut self, kind: Lasting, at_ms: u64, prng: &mut Prng) {

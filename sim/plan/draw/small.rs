@@ -1,4 +1,4 @@
-//! Small worlds: three nodes, one partition, at most one feature, and a short fault every second.
+//! Small worlds: three nodes, one partition, mostly one feature, and a short fault every second.
 //!
 //! A large plan tries ten features at once, but each of its rare moments passes only once. A small
 //! one spends its time on failovers and recoveries, and on a second fault soon after them.
@@ -33,6 +33,9 @@ const FEATURES: [Option<Feature>; 12] = [
     Some(Feature::Queues),
 ];
 
+/// Only transactions tie the partitions of a restore point together, so this pair is drawn, too.
+const BACKUP_WITH_TRANSACTIONS: f64 = 0.6;
+
 /// With these a failover takes about a second.
 const TIMEOUTS: [(&str, &str); 6] = [
     ("broker.session.timeout.ms", "900"),
@@ -55,6 +58,11 @@ impl Plan {
         let mut plan = Plan::draw_nodes(seed, lasts_ms, NODES, prng);
         plan.is_small = true;
         plan.wanted.extend(*prng.pick(&FEATURES));
+        if plan.wanted.contains(&Feature::Backup)
+            && stream(249, 0).happens(BACKUP_WITH_TRANSACTIONS)
+        {
+            plan.wanted.insert(Feature::Transactions);
+        }
         plan.link = Link::FAST;
         plan.draw_one_partition(prng, &stream);
 
@@ -70,6 +78,8 @@ impl Plan {
         faults::add_refused_requests(&mut stream(245, 0), &mut plan);
         plan.draw_operations(&mut stream(246, 0));
         plan.draw_commands(&mut stream(243, 0));
+        plan.draw_lasting_in_small_world(&mut stream(248, 0));
+        plan.draw_questions(&mut stream(250, 0));
         plan.draw_bounds(&mut stream(210, 0));
         plan.draw_unnoticed_options(&mut stream(244, 0));
         if let Some(store) = &mut plan.store {
