@@ -145,7 +145,11 @@ impl<'a, E: Env> AdminClient<'a, E> {
                 Ok(Answer::Topic { topic: topic_label(&topic), partitions })
             }
             Operation::DescribeConfigs { name } => {
-                let values = client.topic_configs(&name).await?;
+                let mut values = client.topic_configs(&name).await?;
+                if self.workload.plan.drains_brokers() {
+                    // A drain sets these, and its requests are not in the history.
+                    values.retain(|option, _| !option.ends_with(".throttled.replicas"));
+                }
                 Ok(Answer::Configs { values })
             }
         }
