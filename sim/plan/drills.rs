@@ -47,7 +47,8 @@ macro_rules! define_drills {
 table::drill_table!(define_drills);
 
 /// Drills that a sweep or a general checker covers, with the ones that run where a plan or a command names them.
-pub const FORMER_NAMES: [(&str, Drill); 5] = [
+pub const FORMER_NAMES: [(&str, Drill); 6] = [
+    ("retries_after_restart", Drill::Sequences),
     ("crash_loop", Drill::TornTails),
     ("cut_after_retention", Drill::RetryAfterRetention),
     ("voter_removal", Drill::KraftUpgrade),

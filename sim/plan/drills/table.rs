@@ -86,7 +86,6 @@ macro_rules! drill_table {
             AbandonedMove [TwoSpares, TwoDirs] abandoned_move,
             MoveOntoOldLog [TwoDirs] move_onto_old_log,
             FailingCreation [TwoSpares, TwoDirs] failing_creation,
-            RetriesAfterRestart [LastingProducers] retries_after_restart,
             CutOffCoordinator [TwoSpares, Groups] cut_off_coordinator,
             CutOffTransactionCoordinator [TwoSpares, Transactions] cut_off_transaction_coordinator,
             LogLostAfterMove [TwoSpares, TwoDirs] log_lost_after_move,

@@ -19,7 +19,7 @@ use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Pro
 use ottla::types::Offset;
 
 use super::refusals::Target;
-use super::{Drills, FREQUENT_RETENTION, Outcome, PATIENCE_MS, PROMPT_MS, SMALL_SEGMENTS, batch};
+use super::{Drills, FREQUENT_RETENTION, Outcome, PROMPT_MS, SMALL_SEGMENTS, batch};
 use super::{expect, expect_code, text};
 use crate::check::state::image::segment_path;
 use crate::disk::faults::Fault;
@@ -218,31 +218,6 @@ impl Drills {
         let known = self.producers(node).await?.into_iter();
         let known = known.map(|it| (it.producer_epoch, it.last_sequence, it.coordinator_epoch));
         expect("epoch, sequence and coordinator epoch", known.collect(), vec![(1, 0, -1)])
-    }
-
-    /// A producer has five batches in flight when its leader stops. It may send each of them again.
-    pub(super) async fn retries_after_restart(&mut self) -> Outcome {
-        let node = self.any_broker();
-        self.create(&[node], &[]).await?;
-        let (id, now_ms) = (self.new_producer(node).await?, self.world.clock(node).wall_ms());
-        for is_retry in [false, true] {
-            if is_retry {
-                self.stopped(node).await?;
-                self.world.start(node);
-                within!(self, PATIENCE_MS, self.offset(node, LATEST).await == Some(Offset(5)));
-            }
-            for base_sequence in 0..5 {
-                let producer = Producer { id, epoch: 0, base_sequence };
-                let response = self.send(node, 0, batch(Some(producer), now_ms, 10)).await?;
-                let got = (response.error_code, response.base_offset);
-                expect(
-                    &format!("code and offset of {producer:?}"),
-                    got,
-                    (0, base_sequence.into()),
-                )?;
-            }
-        }
-        Ok(())
     }
 
     /// What DescribeProducers says of the first partition.
