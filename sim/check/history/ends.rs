@@ -102,6 +102,7 @@ impl EndChecker<'_> {
     /// `state/deleted_records` holds the live replicas to a DeleteRecords that was answered.
     fn check_start_never_falls(&mut self) -> Result<(), Violation> {
         let may_be_cut_off = self.rules.excuses.contains(&Excuse::CutOff);
+        let has_retention = self.tables.expected(self.log).is_some_and(|topic| topic.retention);
         let mut terms: BTreeMap<u64, Highest> = BTreeMap::new();
         for &place in &self.log.entries {
             let at = self.tables.history[place].at;
@@ -114,9 +115,11 @@ impl EndChecker<'_> {
                 }
                 _ => continue,
             };
-            // Even followers that keep up may not hear of a new start before the last kill.
+            // Retention does not wait for followers, even if they keep up.
             let term = match self.tables.standing(self.log, place, asked) {
-                Standing::Leader { term } => self.term(place, asked).and(Some(term)),
+                Standing::Leader { term } if has_retention => {
+                    self.term(place, asked).and(Some(term))
+                }
                 _ => self.term(place, asked),
             };
             self.cases.judges(rule, term.is_none());
@@ -354,6 +357,21 @@ mod tests {
             let in_step = told().with_conditions(|rules| rules.replicas_keep_up = true);
             ending(in_step.led_by(2), 2).breaks(invariant);
         }
+    }
+
+    #[test]
+    fn only_the_next_leader_may_still_have_what_retention_has_deleted() {
+        let told = || {
+            let retained = HistoryBuilder::expecting(|expected| expected.retention = true);
+            let in_step = sent_to(retained).with_conditions(|rules| rules.replicas_keep_up = true);
+            in_step.led_by(1).listed(-2, Some(2), None).by(1)
+        };
+        let ending = |story: HistoryBuilder, node| {
+            story.listed(-2, Some(0), None).by(node).log_from(2, &[3])
+        };
+
+        ending(told().led_by(2), 2).passes();
+        ending(told(), 1).breaks(RetentionFollowsRules);
     }
 
     #[test]
