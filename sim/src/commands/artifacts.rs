@@ -67,7 +67,7 @@ pub fn dir_of(plan: &Plan) -> PathBuf {
 /// The arguments that draw this plan, if it was drawn.
 fn drawn_by(plan: &Plan) -> Option<String> {
     let Plan { seed, lasts_ms, canary, .. } = *plan;
-    if plan.has_no_budget {
+    if plan.has_no_budget && !plan.is_small {
         let is_drawn =
             lasts_ms.is_multiple_of(1000) && Plan::draw_without_budget(seed, lasts_ms) == *plan;
         return is_drawn.then(|| format!("{seed} --time {} --no-budget", lasts_ms / 1000));
