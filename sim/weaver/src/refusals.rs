@@ -60,7 +60,12 @@ impl Refusals {
         finder.visit_file(&syn::parse_file(source)?);
         finder.insertions.sort_by_key(|insertion| insertion.at);
 
+        // Only some marks need their parentheses, and the others would fill the log with warnings.
         let mut woven = Woven::default();
+        if !finder.insertions.is_empty() {
+            woven.text += "#![allow(unused_parens)] ";
+        }
+
         let mut copied = 0;
         for Insertion { at, number, text } in finder.insertions {
             woven.text += &source[copied..at];
