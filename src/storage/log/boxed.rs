@@ -12,7 +12,7 @@ use crate::env::erased::{Boxed, DynEnv};
 use crate::types::{Offset, TopicId};
 
 impl Log<DynEnv> {
-    /// As [`Log::open`].
+    /// As [`Log::open`], for a log that is new or never has gaps.
     #[doc(hidden)]
     #[inline(never)]
     pub fn open_boxed(
@@ -23,7 +23,11 @@ impl Log<DynEnv> {
         known: CheckpointState,
         now_ms: i64,
     ) -> Boxed<'_, Result<(Log<DynEnv>, RecoveryReport), OpenError>> {
-        Box::pin(Log::open(env, dir, topic_id, config, known, now_ms))
+        let known = KnownState { checkpoints: known, ..KnownState::default() };
+        Box::pin(async move {
+            let recovered = Log::recover_boxed(env, dir, topic_id, config, known, now_ms).await?;
+            Ok((recovered.log, recovered.report))
+        })
     }
 
     /// As `Log::recover`.

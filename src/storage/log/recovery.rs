@@ -161,7 +161,9 @@ impl<E: Env> Log<E> {
         known: CheckpointState,
         now_ms: i64,
     ) -> Result<(Log<E>, RecoveryReport), OpenError> {
-        let known = KnownState { checkpoints: known, ..KnownState::default() };
+        // The caller cannot say how far gaps reach, so none is taken for a flipped base offset.
+        let gap_end = Some(UNKNOWN_END);
+        let known = KnownState { checkpoints: known, gap_end, ..KnownState::default() };
         let recovered = Log::recover(env, dir, topic_id, config, known, now_ms).await?;
         Ok((recovered.log, recovered.report))
     }
