@@ -565,12 +565,15 @@ impl Raft {
         }
     }
 
-    /// The addresses of another replica.
+    /// The addresses of a replica.
     pub fn endpoints_of(&self, id: NodeId) -> &[VoterEndpoint] {
         if self.leader == Some(id) && !self.leader_endpoints.is_empty() {
             return &self.leader_endpoints;
         }
-        self.voters().get(id).map_or(&[], |voter| &voter.endpoints)
+
+        // This replica may lead while its removal is not committed, and must say where it is.
+        let removed = self.control.previous_voters().get(id).filter(|_| id == self.me.id);
+        self.voters().get(id).or(removed).map_or(&[], |voter| &voter.endpoints)
     }
 
     /// When `on_tick` has something to do.
@@ -679,7 +682,7 @@ impl Raft {
     fn announce(&self, voters: &[NodeId], effects: &mut Vec<Effect>) {
         assert!(self.is_leader(), "only a leader announces itself");
         let me = self.me.id;
-        let endpoints = self.voters().get(me).map_or(vec![], |voter| voter.endpoints.clone());
+        let endpoints = self.endpoints_of(me).to_vec();
         let begin = BeginEpochRequest { epoch: self.epoch, leader: me, endpoints };
         for &to in voters {
             let request = Request::BeginEpoch(begin.clone());

@@ -107,6 +107,24 @@ fn a_removed_voter_stands_while_maybe_nobody_else_knows_of_its_removal() {
 }
 
 #[test]
+fn a_removed_voter_that_wins_announces_its_address() {
+    let endpoints =
+        vec![VoterEndpoint { name: "CONTROLLER".into(), host: "one".into(), port: 9093 }];
+    let me = Voter { key: key(1), endpoints: endpoints.clone(), kraft_versions: 0..=1 };
+    let mut control = ControlState::new(voters(2).with(me));
+    control.add(Offset(9), ControlRecord::Voters(voters(2).without(NodeId(1))));
+    let mut raft = Raft::new(key(1), OPTIONS, control, LOG, Offset(0), 1);
+    raft.on_start(state(4, None, None), START, &mut vec![]);
+
+    tick(&mut raft);
+    answer(&mut raft, 2, true, true);
+    let effects = answer(&mut raft, 2, false, true);
+
+    let begin = BeginEpochRequest { epoch: LeaderEpoch(5), leader: NodeId(1), endpoints };
+    assert!(effects.contains(&Effect::Send { to: NodeId(2), request: Request::BeginEpoch(begin) }));
+}
+
+#[test]
 fn kraft_version_is_raised_when_every_voter_has_described_itself() {
     let mut raft = leader_of_three();
     let me = voter(1, 1);
