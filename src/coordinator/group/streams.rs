@@ -66,7 +66,7 @@ pub struct Streams {
     task_offsets: BTreeMap<Text, [Vec<(Task, i64)>; 2]>,
     initial_delay: Alarm,
     shutdown: Option<Shutdown>,
-    /// Changes with the endpoints of the members, or with the tasks behind them.
+    /// Changes with the endpoints of the members, or with the tasks and topics behind them.
     endpoint_epoch: i32,
 }
 

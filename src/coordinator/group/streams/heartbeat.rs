@@ -216,13 +216,19 @@ impl StreamsGroup {
                 ctx,
             );
         }
+        let topics_before = self.inputs.metadata_hash;
         let accepted = self.accept_heartbeat((id, instance), image, first, ctx, |draft, now_ms| {
             draft.heartbeat(id, about, heartbeat, now_ms)
         });
         let accepted = accepted.inspect_err(|_| self.reset_if_empty(ctx))?;
         self.note_shutdown(request);
         self.note_task_offsets(id, request, ctx);
+
+        // An endpoint lists only the partitions that exist, so it changes with the topics, too.
+        let has_other_partitions = self.inputs.metadata_hash != topics_before
+            && self.members.values().any(|member| member.about.user_endpoint.is_some());
         if has_moved
+            || has_other_partitions
             || accepted.has_new_assignment && self.members[id].about.user_endpoint.is_some()
         {
             self.raise_endpoint_epoch();
