@@ -3,11 +3,12 @@
 //! **Invariant.** The metadata alone says what the stop takes away. A broker that does not answer
 //! this client may serve all others, so a failed probe only makes the verdict stricter.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::trouble::{Kind, Replication, Trouble};
 use super::{Health, reports};
-use crate::cluster::Partition;
+use crate::cluster::{self, Partition};
+use crate::protocol::messages::describe_cluster_request::DescribeClusterRequest;
 use crate::survey::Survey;
 use crate::{Admin, Error, disks, options};
 
@@ -40,6 +41,7 @@ impl Stop {
         }
 
         troubles.extend(self.of_quorum(survey));
+        troubles.extend(disagreement(admin, survey).await);
 
         // The controller has taken all work from a fenced broker.
         if survey.is_fenced(node) {
@@ -151,6 +153,24 @@ impl Stop {
             (others < partition.min_isr.min(partition.replicas)).then_some(Kind::UnderMinIsr)
         }
     }
+}
+
+/// The metadata comes from any broker. One that was paused or cut off may not know that it is fenced,
+/// and still lists itself in each ISR.
+async fn disagreement(admin: &Admin, survey: &Survey) -> Option<Trouble> {
+    let active: BTreeSet<i32> = cluster::active(&survey.brokers).collect();
+    let requests = survey.up().map(|node| (node, DescribeClusterRequest::default())).collect();
+
+    for (node, response) in admin.call_each(requests).await {
+        let listed = response.iter().flat_map(|response| &response.brokers);
+        if listed.map(|broker| broker.broker_id).collect::<BTreeSet<_>>() != active {
+            let detail = format!(
+                "broker {node} does not confirm which brokers are active, so the ISRs may be out of date"
+            );
+            return Some(Trouble::new(Kind::BrokerDown, detail));
+        }
+    }
+    None
 }
 
 fn outcome(kind: Kind) -> &'static str {
