@@ -65,7 +65,6 @@ macro_rules! story {
 }
 
 pub const STORIES: &[Story] = &[
-    story!(lost_truncation, 3, Reaches(ReplicaTruncated)),
     story!(lost_full_truncation, 3, Reaches(ReplicaTruncated)),
     story!(leader_loses_unsynced_tail, 3, Reaches(LeaderChanged)),
     story!(copied_but_not_synced, 3, Reaches(LeaderChanged)),
@@ -126,11 +125,6 @@ fn stale_leader_uploads(s: &mut Script) {
         kind: StoreFaultKind::LandsLate,
     };
     s.plan.store.iter_mut().for_each(|it| it.faults.push(late.clone()));
-}
-
-/// A former leader truncates, copies other records to the same offsets, and loses its power.
-fn lost_truncation(s: &mut Script) {
-    s.isolate(LEADER, 7000).at(7000).when(ReplicaTruncated).within(20).power_loss([LEADER], 0);
 }
 
 /// Retention passes a follower. It removes all its segments, and loses its power before the new one is durable.

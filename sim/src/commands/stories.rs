@@ -9,10 +9,14 @@ use crate::triggers::Milestone;
 /// A story that comes about with none of this many seeds does not fit the broker any more.
 const ATTEMPTS_MAX: u64 = 30;
 
+/// Scripts may still name this story, whose bugs ordinary seeds catch. They get the nearest one.
+const RETIRED: &str = "lost_truncation";
+const SUCCESSOR: &str = "lost_full_truncation";
+
 #[derive(clap::Args)]
 pub struct Arguments {
     /// Only the story of this name
-    #[arg(value_parser = STORIES.iter().map(|story| story.name).collect::<Vec<_>>())]
+    #[arg(value_parser = STORIES.iter().map(|story| story.name).chain([RETIRED]).collect::<Vec<_>>())]
     name: Option<String>,
     /// Seeds for each story, and more if it has not come about with these
     #[arg(long, default_value_t = 2)]
@@ -26,7 +30,8 @@ pub struct Arguments {
 }
 
 pub fn run(arguments: &Arguments) -> i32 {
-    let is_wanted = |story: &&Story| arguments.name.as_ref().is_none_or(|name| name == story.name);
+    let name = arguments.name.as_deref().map(|name| if name == RETIRED { SUCCESSOR } else { name });
+    let is_wanted = |story: &&Story| name.is_none_or(|name| name == story.name);
     let stories: Vec<&Story> = STORIES.iter().filter(is_wanted).collect();
     let ended = in_parallel(arguments.jobs, &stories, |story| run_story(story, arguments));
     ended.into_iter().filter_map(Result::err).min().unwrap_or(0)
