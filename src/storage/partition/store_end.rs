@@ -103,6 +103,7 @@ impl Partition {
             self.restart_log(&mut state, start, self.env.clock().wall_ms())
                 .inspect_err(|error| self.take_offline_if_failed(&state, error))?;
             state.log.begin_epoch(epoch).expect("an empty log takes any epoch");
+            state.tier_mut().into_iter().for_each(|tier| tier.on_skipped_to(start));
             self.on_truncated(&mut state);
         }
         self.wait_until_truncation_flushed().await;

@@ -83,6 +83,12 @@ impl Tier {
         Tier { epoch, end: local_start, ..Tier::of(manifest) }
     }
 
+    /// The log now begins where a later manifest ends. A gap after this manifest would pass for
+    /// retention, and the next claim would drop all stored records.
+    pub(super) fn on_skipped_to(&mut self, end: Offset) {
+        self.end = end;
+    }
+
     /// The claim has ruled out a gap. So one that is there now comes from this leader's own total retention.
     pub fn log_start(&self, local_start: Offset) -> Offset {
         if self.is_tiered && self.end >= local_start {

@@ -3,11 +3,14 @@
 use ottla_os::TokioEnv;
 
 use super::*;
+use crate::config::topic::TopicConfig;
 use crate::directory::flusher::Flusher;
 use crate::env::erased::DynEnv;
 use crate::log::Log;
 use crate::metadata::topic::PartitionRegistration;
+use crate::partition::tier::Tier;
 use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use crate::remote::manifest::Manifest;
 use crate::types::{DirectoryId, TopicId};
 
 const START: Offset = Offset(5);
@@ -234,4 +237,26 @@ async fn a_follower_gets_whole_batches_only() {
         };
         assert_eq!(leader.read(&params).unwrap().plan.resolve().await.unwrap().len, sent);
     }
+}
+
+#[tokio::test]
+async fn a_leader_that_skips_offsets_after_its_claim_keeps_the_start_of_the_store() {
+    let dir = tempfile::tempdir().unwrap();
+    let leader = follower(&dir).await;
+    let epoch = LeaderEpoch(1);
+    leader
+        .on_configured(TopicConfig { remote_storage_enable: true, ..Default::default() }.into(), 1);
+    leader.on_registration(&led_by(1), |_| None);
+    leader.on_manifest(Tier::of(&Manifest {
+        is_tiered: true,
+        end: START,
+        leader_epoch: epoch,
+        ..Manifest::default()
+    }));
+
+    assert!(leader.begin_skip(epoch, START));
+    leader.skip_to(epoch, Offset(9)).await.unwrap();
+
+    assert_eq!(leader.log_start(), Offset(9));
+    assert_eq!(leader.lock().known_start(), Some(Offset(0)));
 }
