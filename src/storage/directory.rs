@@ -34,6 +34,7 @@ pub mod error;
 pub mod files;
 pub mod flusher;
 pub mod health;
+pub mod journal;
 pub mod meta_properties;
 pub mod metadata_offset;
 pub mod name;
@@ -41,7 +42,6 @@ pub mod offset_checkpoint;
 pub mod open;
 pub mod reserve;
 pub mod startup;
-mod sync_policy;
 
 pub struct LogDirectory {
     pub files: DirectoryFiles,

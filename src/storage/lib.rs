@@ -3,7 +3,8 @@
 //! The crate knows neither the network nor the controller. The crate `broker` brings it requests
 //! and metadata images, and passes on what it reports.
 //!
-//! A program may open the log of a stopped node. `tests/compat/log.rs` also reads its records.
+//! A program may open the log of a node that has stopped cleanly. `tests/compat/log.rs` also reads
+//! its records.
 //!
 //! ```
 //! use std::path::Path;
@@ -31,6 +32,8 @@
 //!   `log/derive` makes all indexes of a segment from its batches.
 //! - An open replica is never given up for damage, and a repair keeps every intact batch.
 //! - A crash at any point of a compaction or a repair leaves the old segments or the new one.
+//! - A recovery point never passes records that only the journal has. A log leaves the journal
+//!   before it is truncated or renamed, and before segments are swapped.
 //! - A failed sync is never repeated: the log directory is offline from then on.
 //! - A checkpoint never has an entry of a deleted log while another log of the same name exists.
 //! - Nothing is awaited under the lock of a partition. An idle partition has no task, no timer, no
@@ -49,7 +52,7 @@
 //!
 //! **`directory`** is a log directory from its lock to its clean shutdown: `meta.properties`, the
 //! checkpoints, the disk reserve, and finding, renaming and removing logs. `directory/flusher`
-//! syncs all logs together, in the way that `directory/sync_policy` chooses.
+//! makes small appends durable through `directory/journal`, and syncs all else in place.
 //! `directory/disk_errors` decides what an error means, and `directory/health` when a disk is
 //! impaired.
 //!
@@ -72,8 +75,8 @@
 //!
 //! 1. `partition/produce` validates the records (`partition/validation`), and takes the lock.
 //! 2. `log/append` checks the producer's sequence, and writes to the page cache.
-//! 3. `directory/flusher` syncs the logs that have new records, and tells each partition how far it
-//!    is durable.
+//! 3. `directory/flusher` syncs the journal or the segment, and tells each partition how far it is
+//!    durable.
 //! 4. `partition/replica` moves the high watermark, and `partition/waiters` wakes the request.
 //!
 //! ## A corrupt batch

@@ -32,6 +32,7 @@ use crate::log::read::{OffsetOutOfRange, ReadError, ReadPlan, ReadRequest};
 use crate::log::recovery::listing::remove_if_exists;
 use crate::log::recovery::replay::RestoredProducers;
 use crate::log::segments::Segments;
+use crate::log::small_appends::{SmallFlush, Unflushed};
 use crate::log::timestamp_lookup::TimestampLookup;
 use crate::log::truncate::{PreparedTruncation, TruncateError, Truncation};
 use crate::log::write_error::is_out_of_resources;
@@ -57,6 +58,8 @@ pub mod index_check;
 mod largest_timestamp;
 mod offsets;
 pub mod packed;
+#[doc(hidden)]
+pub mod parallel;
 pub mod partition_metadata;
 pub mod patch;
 mod pending_flush;
@@ -71,6 +74,8 @@ pub mod retention;
 pub mod scan;
 pub mod segment;
 mod segments;
+#[doc(hidden)]
+pub mod small_appends;
 pub mod timestamp_lookup;
 pub mod truncate;
 pub mod txn_index;
@@ -188,6 +193,11 @@ impl<E: Env> Log<E> {
         self.offsets.durable_end()
     }
 
+    /// Everything below is durable without the journal.
+    pub(crate) fn in_place_end(&self) -> Offset {
+        self.offsets.in_place_end()
+    }
+
     /// The recovery point for the checkpoint: everything below it is durable with its indexes.
     pub fn recovery_point(&self) -> Offset {
         self.offsets.recovery_point()
@@ -301,8 +311,8 @@ impl<E: Env> Log<E> {
 
     /// Closes the files of a deleted log. It is not written or synced any more.
     pub fn abandon(&mut self) {
+        self.pending_flush.abandon(self.segments.active().log_if_open());
         self.segments.release();
-        self.pending_flush.abandon();
         self.pending_checkpoint.abandon();
     }
 }
@@ -351,11 +361,47 @@ impl<E: Env> Log<E> {
 
 /// Flushes and checkpoints.
 impl<E: Env> Log<E> {
+    /// Whether the log keeps a copy of small appends for `begin_small_flush`. A log that is seldom
+    /// flushed would only hold memory with it.
+    #[doc(hidden)]
+    pub fn use_journal(&mut self, is_used: bool) {
+        self.pending_flush.use_journal(is_used);
+    }
+
+    /// Begins a flush through the journal, if that is enough. It ends with `on_flushed`, too.
+    #[doc(hidden)]
+    pub fn begin_small_flush(&mut self) -> Unflushed<FileOf<E>> {
+        let end = self.end();
+        if !self.is_dirty() && self.durable_end() == end {
+            return Unflushed::Nothing;
+        }
+        let Some(copy) = self.pending_flush.begin_small(end) else { return Unflushed::InPlace };
+        self.segments.on_flush_begun(end);
+
+        let active = self.segments.active();
+        let copy_end = copy.position as usize + copy.bytes.len();
+        assert_eq!(copy_end, active.size() as usize, "the copy reaches the end of the segment");
+        Unflushed::Small(SmallFlush {
+            dir: self.segments.shared_dir(),
+            segment: active.base(),
+            file: active.log_if_open().expect("what was written to is open").clone(),
+            copy,
+            end,
+        })
+    }
+
+    /// For a log that is flushed no more: adds the segments whose records are in the journal. Their
+    /// directory may be kept under another name, where no replay finds it.
+    pub(crate) fn add_journaled_segments(&mut self, batch: &mut FlushBatch<FileOf<E>>) {
+        let active = self.segments.active().log_if_open();
+        self.pending_flush.take_journaled(active).into_iter().for_each(|file| batch.add_file(file));
+    }
+
     /// Adds the unsynced files to `batch`. Returns the end offset that is durable once the batch is synced.
     /// `None` if there is nothing to sync.
     pub fn begin_flush(&mut self, batch: &mut FlushBatch<FileOf<E>>) -> Option<Offset> {
         let end = self.end();
-        if !self.is_dirty() && self.durable_end() == end {
+        if !self.is_dirty() && self.in_place_end() == end {
             return None;
         }
         let active = self.segments.active().log_if_open();
@@ -376,7 +422,10 @@ impl<E: Env> Log<E> {
             self.env().on_interrupted(Work::Flush);
         }
 
-        self.offsets.on_flushed(flushed);
+        match self.pending_flush.is_journaled() {
+            true => self.offsets.on_journaled(flushed),
+            false => self.offsets.on_flushed(flushed),
+        }
         self.durable_end()
     }
 
@@ -415,14 +464,14 @@ impl<E: Env> Log<E> {
 
     /// Whether no flush is needed or under way.
     pub fn is_flushed(&self) -> bool {
-        !self.is_dirty() && !self.pending_flush.is_flushing() && self.durable_end() == self.end()
+        !self.is_dirty() && !self.pending_flush.is_flushing() && self.in_place_end() == self.end()
     }
 
     /// Begins a checkpoint, which bounds how much recovery has to read. To be called every few seconds
     /// while the log has new records, and after about 256 MiB in one directory. `None` if a checkpoint
     /// would change nothing.
     pub fn begin_checkpoint(&mut self) -> io::Result<Option<LogCheckpoint<E>>> {
-        let moves = self.recovery_point() < self.durable_end() || self.has_unwritten_indexes();
+        let moves = self.recovery_point() < self.in_place_end() || self.has_unwritten_indexes();
         // The state of a log that has failed does not describe its records.
         if self.failed || (!moves && !self.pending_checkpoint.has_changes()) {
             return Ok(None);
@@ -444,7 +493,7 @@ impl<E: Env> Log<E> {
             // Recovery will determine the state of the log.
             return Ok(None);
         }
-        assert!(!self.is_dirty() && self.durable_end() == self.end(), "flush before closing");
+        assert!(!self.is_dirty() && self.in_place_end() == self.end(), "flush before closing");
         let has_snapshot = self.pending_checkpoint.snapshots().last() == Some(&self.end());
         let snapshot = !has_snapshot && self.end() > self.first_base() && !disk_is_full;
         let is_complete = self.recovery_point() == self.end()

@@ -28,6 +28,7 @@ use crate::env::erased::disk::DynFile;
 use crate::env::probe::Cause;
 use crate::log::Log;
 use crate::log::flush_batch::FlushBatch;
+use crate::log::small_appends::Unflushed;
 use crate::log::write_error::WriteError;
 use crate::metadata::topic::PartitionRegistration;
 use crate::partition::changes::ChangedPartitions;
@@ -42,7 +43,7 @@ use crate::partition::tier::RemoteState;
 use crate::partition::unknown_producers::UnknownProducers;
 use crate::partition::verification::Verifications;
 use crate::partition::waiters::{WaiterId, Waiters};
-use crate::types::{BrokerEpoch, NodeId, Offset, TopicId};
+use crate::types::{BrokerEpoch, NodeId, Offset, TopicId, TopicIdPartition};
 
 mod blocked;
 pub mod changes;
@@ -338,6 +339,7 @@ impl Partition {
         let log_config = log_config(&config, producer_id_expiration_ms, draw);
         let mut state = self.lock();
         state.log.set_config(Arc::new(log_config));
+        state.log.use_journal(config.flush_messages <= 1);
         self.report_configured(&config);
         self.apply(&mut state, |replica, effects| replica.on_configured(&config, effects));
         state.tier_mut().into_iter().for_each(|tier| tier.is_tiered &= config.is_tiered());
@@ -449,10 +451,27 @@ impl Flushable for Partition {
         &self.flush_flags
     }
 
+    fn journal_id(&self) -> Option<TopicIdPartition> {
+        Some((self.topic_id, self.index))
+    }
+
+    fn begin_small_flush(&self) -> Unflushed<DynFile> {
+        let mut state = self.lock();
+        // Such a log has left the journal, or is about to: see `leave_journal`.
+        if state.truncation.is_some() || state.unavailable.is_some() {
+            return Unflushed::InPlace;
+        }
+        state.log.begin_small_flush()
+    }
+
     fn begin_flush(&self, batch: &mut FlushBatch<DynFile>) -> Option<Offset> {
         let mut state = self.lock();
         // After the deletion another log may use the same directory name.
-        if state.is_deleted() { None } else { state.log.begin_flush(batch) }
+        if state.is_deleted() {
+            state.log.add_journaled_segments(batch);
+            return None;
+        }
+        state.log.begin_flush(batch)
     }
 
     fn on_flushed(self: Arc<Self>, end: Offset) {

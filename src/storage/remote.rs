@@ -28,7 +28,6 @@ pub mod manifest;
 pub mod merge;
 pub(crate) mod page_reader;
 pub mod pages;
-pub mod parallel;
 pub mod point;
 pub mod point_reader;
 pub mod rebuild;

@@ -57,6 +57,14 @@ fn copy(from: &Path, to: &Path) {
 
 /// That the start is refused, again and again, and changes nothing.
 fn refused(dir: &Path, options: &[(&str, &str)]) -> RunError {
+    // The journal is replayed and removed first, which leaves the bytes of these segments as they are.
+    let is_journal = |name: &str| name.starts_with("journal-") || name == "unsynced-segments";
+    let files = |dir| {
+        let mut all = files(dir);
+        all.retain(|path, _| !is_journal(path.file_name().unwrap().to_str().unwrap()));
+        all
+    };
+
     let before = files(dir);
     let mut errors = (0..2).map(|_| match Node::try_start(dir, options) {
         Ok(_) => panic!("the node starts where it should not"),

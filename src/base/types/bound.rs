@@ -86,6 +86,13 @@ bounds! {
     CachedFollowerBytes = 4 * MIB,
     /// Of one partition in a response to a follower. If several have so many, each is appended by a task of its own.
     InlineCopyBytes = 256 * KIB,
+    /// A log with so much to flush syncs its own file. On a cloud's volume that costs no more than
+    /// a second write of these bytes.
+    JournaledLogBytes = 64 * KIB,
+    /// A write to the journal ends with the log that reaches this size.
+    JournalFrameBytes = 2 * MIB,
+    /// Of each of the journal's two files. A start after a crash reads both into memory.
+    JournalFileBytes = 128 * MIB,
 }
 
 /// Work that does not hold its log's lock, and so may find that the log or its leader has changed.

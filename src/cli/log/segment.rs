@@ -7,10 +7,13 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use ottla_base::types::cold::ColdSort;
 use ottla_protocol::records::batch::{Batch, BatchError, BatchHeader, HEADER_BYTES};
+use ottla_storage::directory::journal;
 use ottla_storage::directory::name::{LogState, TopicPartition};
+use rustix::process::{FlockType, fcntl_getlk};
 
 use super::unreadable;
 use crate::failure::Failure;
+use crate::output;
 
 /// Above the largest request. A corrupt length must not take the memory.
 const BATCH_BYTES_MAX: u64 = 256 << 20;
@@ -44,9 +47,28 @@ pub fn find(paths: &[PathBuf]) -> Result<Vec<Log>, Failure> {
                 format!("{} has no segments: name a log directory, or a .log file", path.display());
             return Err(Failure::Usage(line));
         }
+        warn_of_journal(path);
         logs.extend(found);
     }
     Ok(logs)
+}
+
+/// A running node has all records in the page cache, so only a stopped one gets this warning.
+fn warn_of_journal(path: &Path) {
+    let Ok(path) = path.canonicalize() else { return };
+    let mut directories = path.ancestors().take(3);
+    let Some(directory) = directories.find(|dir| dir.join(journal::MARKER).exists()) else {
+        return;
+    };
+
+    let holder = |lock: File| fcntl_getlk(lock, &FlockType::WriteLock.into()).ok().flatten();
+    if File::open(directory.join(".lock")).ok().and_then(holder).is_none() {
+        output::warn(&format!(
+            "{} was not shut down cleanly, and its newest records may be only in its journal. \
+             Start and stop the node to have them in the segments",
+            directory.display()
+        ));
+    }
 }
 
 fn below(path: &Path) -> io::Result<Vec<Log>> {

@@ -191,6 +191,7 @@ async fn a_wakeup_reads_once_writes_once_for_each_request_and_answers_once() {
     peer.create("t").await;
     for (record_count, acks, requests) in [(1, -1, 20), (100, -1, 2), (10, 1, 10), (1, -1, 1)] {
         let request = produce(record_count, acks);
+        let mut writes_min = u64::MAX;
         for round in 0..8 {
             let frames: Vec<Bytes> = (0..requests).map(|_| peer.frame(&request, PRODUCE)).collect();
             settle().await;
@@ -207,13 +208,15 @@ async fn a_wakeup_reads_once_writes_once_for_each_request_and_answers_once() {
             }
             let ((reads_now, answers_now), writes_now) = counts(&peer);
             let what = format!("{requests} requests of {record_count} records, round {round}");
-            assert_eq!(writes_now - writes, requests, "{what}");
+            writes_min = writes_min.min(writes_now - writes);
             assert_eq!(answers_now - answers, 1, "{what}");
             // The first rounds find out how much there is to read.
             if round >= 3 {
                 assert_eq!(reads_now - reads, 1, "{what}");
             }
         }
+        // All requests share one write to the journal. In some rounds its file grows, too.
+        assert_eq!(writes_min, requests + 1, "{requests} requests of {record_count} records");
     }
 }
 

@@ -248,6 +248,11 @@ impl DirectoryFiles {
         Ok(logs)
     }
 
+    pub(super) fn has_clean_shutdown(&self) -> Result<bool, DirectoryError> {
+        let path = self.path.join(CLEAN_SHUTDOWN);
+        self.env.disk().exists(&path).map_err(io_error("look at", &path))
+    }
+
     /// Reads how the last process stopped; `None` if it was no clean shutdown. Also removes the file with
     /// this information, durably, before anything else is written.
     ///

@@ -1,16 +1,22 @@
 //! Makes appends durable: one loop per log directory, group commit across all its logs.
 //!
-//! A log with unsynced bytes is queued. The loop takes all queued logs, syncs them together, and tells each
-//! one how far it is durable. Logs that are queued meanwhile wait for the next flush. So a flush covers
-//! more logs when the load is higher, and no timer is needed. Beside a slow flush, others for a few logs may
-//! run one after another, so that a large log holds up the metadata log or a small one only if they share its flush.
+//! A log with unflushed bytes is queued. The loop takes all queued logs, and each goes one of two ways:
 //!
-//! 1. A flush covers only what was written before `begin_flush`.
-//! 2. A failed sync is never retried: the pages may be lost although they still read back. The
+//! - `small_flushes` copies a few appended bytes of each log into the journal, by one write and one
+//!   fsync. Logs that are queued meanwhile share the next one, so no timer is needed.
+//! - `in_place` syncs the files of any other log, in a task for which no small log waits.
+//!
+//! `writeback` later sends the logs of the journal the second way, too, and so frees the journal.
+//! `leaving` takes a log out of the journal before any change other than an append.
+//!
+//! 1. A flush covers only what was written before it began.
+//! 2. A log is in one flush at a time, and nothing else syncs its active segment. So the flush
+//!    learns of each failure.
+//! 3. A failed sync is never retried: the pages may be lost although they still read back. The
 //!    directory is offline from then on, and every request fails at once.
-//! 3. The queue is bounded by the number of logs: each is in it at most once.
+//! 4. The queues are bounded by the number of logs: each is in them at most once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
@@ -20,34 +26,50 @@ use std::time::Duration;
 use ottla_base::warn;
 use tokio::sync::Notify;
 
-use self::flush::Flush;
+use self::in_place::InPlaceQueue;
+use self::small_flushes::SmallFlushes;
 use crate::directory::condition::{DiskCondition, RunningCall};
+use crate::directory::journal::file::JournalFile;
+use crate::directory::journal::live_logs::LiveLogs;
 use crate::directory::reserve::DiskReserve;
-use crate::directory::sync_policy::SyncPolicy;
 use crate::env::clock::Clock;
-use crate::env::disk::{Disk, lock_of_writers};
+use crate::env::disk::lock_of_writers;
 use crate::env::erased::DynEnv;
 use crate::env::erased::disk::DynFile;
 use crate::env::nonblocking::assert_may_block;
 use crate::env::{Env, probe};
 use crate::log::append::AppendError;
 use crate::log::flush_batch::FlushBatch;
+use crate::log::small_appends::Unflushed;
 use crate::log::write_error::{is_disk_full, is_out_of_resources, is_too_many_open_files};
 use crate::metrics::histogram::{Distribution, Histogram};
-use crate::types::{DirectoryId, Instant, Offset};
+use crate::types::{DirectoryId, Instant, Offset, TopicIdPartition};
 
-mod flush;
+mod in_place;
+mod leaving;
+mod small_flushes;
+mod writeback;
 
 /// A log, or its owner. The loop makes one call at a time for each log. The call may take a short lock, but
 /// must not wait for anything else.
 pub trait Flushable: Send + Sync + 'static {
     fn flush_flags(&self) -> &FlushFlags;
 
+    /// The name of the log in the journal. `None` for the metadata log: it always syncs in place, so
+    /// that a damaged journal cannot cost a voter what it has acknowledged.
+    fn journal_id(&self) -> Option<TopicIdPartition> {
+        None
+    }
+
+    fn begin_small_flush(&self) -> Unflushed<DynFile> {
+        Unflushed::InPlace
+    }
+
     /// Adds the files and directories that hold unsynced bytes, and answers the end that is durable once
-    /// they are synced. `None` when there is nothing to do.
+    /// they are synced. `None` if the log need not be told.
     fn begin_flush(&self, batch: &mut FlushBatch<DynFile>) -> Option<Offset>;
 
-    /// Everything below `end`, the answer of `begin_flush`, survives a power loss.
+    /// Everything below `end`, for which the flush was begun, survives a power loss.
     fn on_flushed(self: Arc<Self>, end: Offset);
 
     /// This sync or an earlier one has failed. The log will not become more durable.
@@ -58,9 +80,12 @@ pub trait Flushable: Send + Sync + 'static {
 #[derive(Debug, Default)]
 pub struct FlushFlags(AtomicU8);
 
+/// With `FLUSHING`, the log enters the queue when that flush ends.
 const QUEUED: u8 = 1;
 const SCHEDULED: u8 = 2;
 const FLUSHING: u8 = 4;
+/// Somebody waits for the end of a flush in place.
+const WRITE_BACK: u8 = 8;
 
 /// Why a log directory takes no more writes.
 #[derive(Debug, thiserror::Error)]
@@ -97,15 +122,13 @@ struct Shared {
     reserve: Arc<DiskReserve>,
 
     queue: Mutex<Queue>,
-    /// Held while a batch is gathered and synced.
-    flushing: tokio::sync::Mutex<()>,
+    /// The file that takes the next frame. The lock is held during each flush through the journal.
+    journal: tokio::sync::Mutex<Option<JournalFile>>,
     /// Wakes the loop when it waits.
     work: Notify,
-    /// Wakes `Flush::overtake`: the first log is held up.
-    overtake: Notify,
     offline: OnceLock<Arc<DirectoryOffline>>,
-    /// Wakes those who wait for the loop to end.
-    ended: Notify,
+    /// Wakes all callers of `until`.
+    changed: Notify,
     /// When the last warning about the full disk was logged.
     disk_full_warned: Mutex<Option<Instant>>,
     flushes: AtomicU64,
@@ -120,20 +143,29 @@ struct Queue {
     /// Logs to be queued at a deadline. The number distinguishes logs with the same deadline.
     scheduled: BTreeMap<(Instant, u64), Arc<dyn Flushable>>,
     scheduled_count: u64,
+    /// The logs that get a void in the next frame. Each is synced in place, and is in `leaving`.
+    voids: BTreeSet<TopicIdPartition>,
+    /// The logs that must not use the journal now, each with the number of callers that say so.
+    leaving: BTreeMap<TopicIdPartition, usize>,
+    in_place: InPlaceQueue,
+    journaled: LiveLogs<Arc<dyn Flushable>>,
+    /// A partition was flushed. Until then the directory has no journal.
+    wants_journal: bool,
     is_waiting: bool,
-    /// Set during the loop's flush: when it begins to count as slow.
-    overtaken_from: Option<Instant>,
-    /// How many logs were queued during that flush, and are in none.
-    held_up: usize,
-    closing: bool,
-    ended: bool,
+    phase: Phase,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    Running,
+    RemovingJournal,
+    /// The loop ends when all logs are flushed.
+    Draining,
+    Ended,
 }
 
 /// A flush of so many logs begins at once.
 const LOGS_MANY: usize = 32;
-
-/// A quicker flush is waited for, so that the next one covers more.
-const SLOW_FLUSH: Duration = Duration::from_millis(5);
 
 /// Operators are warned of a full disk this often, however many writes fail.
 const DISK_FULL_WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -148,10 +180,14 @@ impl FlushFlags {
         self.0.load(Ordering::Acquire) & bit != 0
     }
 
-    /// Clears a bit. This happens before `begin_flush`, so a later append finds the bit clear and queues
-    /// the log again.
-    fn clear(&self, bit: u8) {
-        self.0.fetch_and(!bit, Ordering::AcqRel);
+    /// Clears bits. Returns all bits as they were before.
+    fn clear(&self, bit: u8) -> u8 {
+        self.0.fetch_and(!bit, Ordering::AcqRel)
+    }
+
+    /// Returns whether the caller must put the log into the queue.
+    fn request(&self) -> bool {
+        self.0.fetch_or(QUEUED, Ordering::AcqRel) & (QUEUED | FLUSHING) == 0
     }
 }
 
@@ -168,17 +204,18 @@ impl Flusher {
                 queued: Vec::new(),
                 scheduled: BTreeMap::new(),
                 scheduled_count: 0,
+                voids: BTreeSet::new(),
+                leaving: BTreeMap::new(),
+                in_place: InPlaceQueue::default(),
+                journaled: LiveLogs::new(0),
+                wants_journal: false,
                 is_waiting: false,
-                overtaken_from: None,
-                held_up: 0,
-                closing: false,
-                ended: false,
+                phase: Phase::Running,
             }),
-            flushing: tokio::sync::Mutex::default(),
+            journal: tokio::sync::Mutex::default(),
             work: Notify::new(),
-            overtake: Notify::new(),
             offline: OnceLock::new(),
-            ended: Notify::new(),
+            changed: Notify::new(),
             disk_full_warned: Mutex::new(None),
             flushes: AtomicU64::new(0),
             logs_flushed: AtomicU64::new(0),
@@ -186,29 +223,14 @@ impl Flusher {
             condition: DiskCondition::default(),
         });
         env.spawn("commit", run(shared.clone()));
+        env.spawn("writeback", Flusher { shared: shared.clone() }.maintain_journal());
         Flusher { shared }
     }
 
     /// Requests a flush of everything that was written to `log` so far. This is cheap, and may be called
     /// under the log's lock.
     pub fn request_flush<M: Flushable>(&self, log: &Arc<M>) -> Result<(), Arc<DirectoryOffline>> {
-        if let Some(offline) = self.shared.offline.get() {
-            return Err(offline.clone());
-        }
-        if log.flush_flags().set(QUEUED) {
-            return Ok(());
-        }
-        let queued = self.shared.enqueue(|queue| {
-            queue.queued.push(log.clone());
-            if queue.overtaken_from.is_some() && !log.flush_flags().has(FLUSHING) {
-                queue.held_up += 1;
-                assert!(queue.held_up <= queue.queued.len(), "a log that is held up is queued");
-                if queue.held_up == 1 {
-                    self.shared.overtake.notify_one();
-                }
-            }
-        });
-        queued.inspect_err(|_| log.flush_flags().clear(QUEUED))
+        self.shared.request(log.clone())
     }
 
     /// Queues `log` at `deadline` (`flush.ms`), unless it already has a deadline.
@@ -228,13 +250,12 @@ impl Flusher {
             queue.scheduled_count += 1;
             queue.scheduled.insert((deadline, number), log.clone());
         });
-        queued.inspect_err(|_| log.flush_flags().clear(SCHEDULED))
+        queued.inspect_err(|_| _ = log.flush_flags().clear(SCHEDULED))
     }
 
     /// Takes the directory offline. After a failed write or sync the state of the disk is unknown.
     pub fn take_offline(&self, error: io::Error) {
         self.shared.go_offline(error);
-        self.shared.work.notify_one();
     }
 
     /// Logs from time to time that the disk is full, or that too many files are open. Writes are retried
@@ -308,26 +329,14 @@ impl Flusher {
     /// Returns when the loop has ended: with the error if the directory went offline, `None` if it was
     /// closed.
     pub async fn ended(&self) -> Option<Arc<DirectoryOffline>> {
-        loop {
-            let ended = self.shared.ended.notified();
-            if self.shared.queue().ended {
-                return self.shared.offline.get().cloned();
-            }
-            ended.await;
-        }
+        _ = self.shared.until(|_| false).await;
+        self.shared.offline.get().cloned()
     }
 
-    /// Returns when the current flush has ended, and holds the next one back until the result is dropped.
-    /// A flush refers to logs by the names of their directories. So before a directory is renamed, its log
-    /// must return `None` to later flushes, and the caller must wait for this.
-    pub async fn between_flushes(&self) -> tokio::sync::MutexGuard<'_, ()> {
-        self.shared.flushing.lock().await
-    }
-
-    /// Flushes all logs that are queued or scheduled, and ends the loop. `Err` when that failed.
+    /// Syncs in place all logs that are queued, scheduled or in the journal, removes the journal, and
+    /// ends the loop. `Err` when that failed.
     pub async fn close(&self) -> Result<(), Arc<DirectoryOffline>> {
-        self.shared.queue().closing = true;
-        self.shared.work.notify_one();
+        self.shared.enter(Phase::RemovingJournal);
         self.ended().await.map_or(Ok(()), Err)
     }
 
@@ -360,24 +369,12 @@ impl Flusher {
 
 /// The loop.
 async fn run(shared: Arc<Shared>) {
-    let mut policy = SyncPolicy::new(shared.env.disk().has_syncfs(&shared.directory));
-    let mut flush = Flush::new(&shared);
-    let mut overtaking = Flush::new(&shared);
+    let mut flushes = SmallFlushes::new(&shared);
     while shared.wait().await {
         shared.let_others_append().await;
-        let _flushing = shared.flushing.lock().await;
-        if !flush.begin() {
-            continue;
-        }
-
-        shared.queue().overtaken_from = Some(shared.env.clock().now().after(SLOW_FLUSH));
-        let first = async {
-            flush.sync(&mut policy).await;
-            shared.queue().overtaken_from = None;
-        };
-        tokio::join!(biased; first, overtaking.overtake());
+        flushes.flush_queued().await;
     }
-    shared.end(flush.into_logs().chain(overtaking.into_logs()));
+    shared.end();
 }
 
 impl Shared {
@@ -385,10 +382,77 @@ impl Shared {
         self.queue.lock().expect("nothing panics while it holds the queue")
     }
 
+    fn request(&self, log: Arc<dyn Flushable>) -> Result<(), Arc<DirectoryOffline>> {
+        if let Some(offline) = self.offline.get() {
+            return Err(offline.clone());
+        }
+        if !log.flush_flags().request() {
+            return Ok(());
+        }
+
+        let queued = self.enqueue(|queue| queue.queued.push(log.clone()));
+        queued.inspect_err(|_| _ = log.flush_flags().clear(QUEUED))
+    }
+
+    /// Ends the flush of `log`, which is durable up to `end`, and clears the flags `done`.
+    fn finish(&self, log: Arc<dyn Flushable>, end: Option<Offset>, done: u8) {
+        // If another sync of the directory has failed meanwhile, this one may have skipped lost pages.
+        if let Some(offline) = self.offline.get() {
+            return log.on_flush_failed(offline);
+        }
+        if let Some(end) = end {
+            self.logs_flushed.fetch_add(1, Ordering::Relaxed);
+            log.clone().on_flushed(end);
+        }
+
+        let before = log.flush_flags().clear(done);
+        if before & done & WRITE_BACK != 0 {
+            self.changed.notify_waiters();
+        }
+        if before & QUEUED != 0
+            && let Err(offline) = self.enqueue(|queue| queue.queued.push(log.clone()))
+        {
+            log.on_flush_failed(&offline);
+        }
+    }
+
+    /// Runs the sync of one flush.
+    async fn timed_flush<T>(&self, sync: impl Future<Output = T>) -> T {
+        let begun = self.env.clock().now();
+        let _running = self.condition.syncs.begin(begun);
+        let synced = sync.await;
+
+        self.sync_times.record(self.env.clock().now().since(begun));
+        self.flushes.fetch_add(1, Ordering::Relaxed);
+        synced
+    }
+
+    /// Waits for a state that `changed` announces. `Err` if the loop ends first.
+    async fn until(&self, holds: impl Fn(&Queue) -> bool) -> Result<(), Arc<DirectoryOffline>> {
+        loop {
+            let changed = self.changed.notified();
+            {
+                let queue = self.queue();
+                if queue.phase == Phase::Ended {
+                    return Err(self.why_ended());
+                }
+                if holds(&queue) {
+                    return Ok(());
+                }
+            }
+            changed.await;
+        }
+    }
+
+    fn enter(&self, phase: Phase) {
+        _ = self.enqueue(|queue| queue.phase = queue.phase.max(phase));
+        self.changed.notify_waiters();
+    }
+
     fn enqueue(&self, put: impl FnOnce(&mut Queue)) -> Result<(), Arc<DirectoryOffline>> {
         let wake = {
             let mut queue = self.queue();
-            if queue.ended {
+            if queue.phase == Phase::Ended {
                 return Err(self.why_ended());
             }
             put(&mut queue);
@@ -417,10 +481,10 @@ impl Shared {
                     return false;
                 }
                 queue.queue_due(|| self.env.clock().now());
-                if !queue.queued.is_empty() {
+                if !queue.queued.is_empty() || !queue.voids.is_empty() {
                     return true;
                 }
-                if queue.closing {
+                if queue.phase == Phase::Draining && queue.in_place.is_idle() {
                     return false;
                 }
                 queue.is_waiting = true;
@@ -451,21 +515,25 @@ impl Shared {
         if self.offline.set(Arc::new(DirectoryOffline { directory, error })).is_ok() {
             self.env.probe(|| probe::Event::DirectoryOffline { directory: self.id });
         }
+        self.work.notify_one();
     }
 
     /// Ends the loop. Waiting logs and later requests fail.
-    fn end(&self, covered: impl Iterator<Item = Arc<dyn Flushable>>) {
-        let (queued, scheduled) = {
-            let mut queue = self.queue();
-            queue.ended = true;
-            (std::mem::take(&mut queue.queued), std::mem::take(&mut queue.scheduled))
-        };
+    fn end(&self) {
+        let mut queue = self.queue();
+        queue.phase = Phase::Ended;
+        let queued = std::mem::take(&mut queue.queued);
+        let scheduled = std::mem::take(&mut queue.scheduled);
+        // These logs refer to the flusher, so neither would ever be dropped.
+        let _journaled = std::mem::replace(&mut queue.journaled, LiveLogs::new(0));
+        drop(queue);
+
         let why = self.why_ended();
-        for log in covered.chain(queued).chain(scheduled.into_values()) {
-            log.flush_flags().clear(QUEUED | SCHEDULED | FLUSHING);
+        for log in queued.into_iter().chain(scheduled.into_values()) {
+            log.flush_flags().clear(QUEUED | SCHEDULED);
             log.on_flush_failed(&why);
         }
-        self.ended.notify_waiters();
+        self.changed.notify_waiters();
     }
 }
 
@@ -477,12 +545,12 @@ impl Queue {
         }
         let now = now();
         while let Some(first) = self.scheduled.first_entry() {
-            if first.key().0 > now && !self.closing {
+            if first.key().0 > now && self.phase == Phase::Running {
                 break;
             }
             let log = first.remove();
             log.flush_flags().clear(SCHEDULED);
-            if !log.flush_flags().set(QUEUED) {
+            if log.flush_flags().request() {
                 self.queued.push(log);
             }
         }

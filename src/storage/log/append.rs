@@ -6,7 +6,7 @@
 use std::io::{self, IoSlice};
 
 use crate::env::disk::File;
-use crate::env::{Env, FileOf};
+use crate::env::{Branches, Env, FileOf};
 use crate::log::Log;
 use crate::log::checksums::SMALL_SEGMENT_BYTES_MAX;
 use crate::log::epochs::StaleLeaderEpoch;
@@ -16,6 +16,7 @@ use crate::log::txn_index::{self, AbortedTxn};
 use crate::log::txn_marker::TxnMarker;
 use crate::log::write_error::is_out_of_resources;
 use crate::protocol::records::batch::{Batch, BatchError, BatchHeader, HEADER_BYTES};
+use crate::types::bound::Bound;
 use crate::types::{LeaderEpoch, Offset};
 
 /// The offsets of an appended batch, or of the first one if it is a duplicate.
@@ -241,8 +242,12 @@ impl<E: Env> Log<E> {
         if written.is_err() {
             let file = self.segments.active().log_if_open().cloned();
             file.into_iter().for_each(|file| self.pending_flush.on_partial_write(file));
+            return written;
         }
-        written
+
+        let is_large = |bytes| self.segments.env().reaches(Bound::JournaledLogBytes, bytes);
+        self.pending_flush.on_written(self.segments.active().size(), parts, is_large);
+        Ok(())
     }
 
     /// Opens the transaction index for a change, which the next checkpoint makes durable.
@@ -269,7 +274,7 @@ impl<E: Env> Log<E> {
         if is_new || latest.is_some_and(|latest| latest.start == batch.base_offset()) {
             self.pending_checkpoint.on_epochs_changed();
         }
-        self.pending_flush.on_appended();
+        self.pending_flush.on_appended(batch);
         self.pending_checkpoint.on_appended(batch.size_bytes());
         match marker {
             // Compaction leaves the header of some markers.

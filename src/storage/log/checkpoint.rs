@@ -14,6 +14,7 @@ use crate::log::checksums::{CHECKSUMS_FILE, LogChecksums};
 use crate::log::epochs::LeaderEpochs;
 use crate::log::offsets::LogOffsets;
 use crate::log::packed::no_files;
+use crate::log::parallel::try_at_once;
 use crate::log::segments::Segments;
 use crate::log::unwritten_indexes::{self, UnwrittenIndexes};
 use crate::log::write_error::WriteError;
@@ -293,7 +294,7 @@ impl<E: Env> LogCheckpoint<E> {
             files: segments.active().index_files().cloned().collect(),
             epochs: changes.epochs_changed.then(|| epochs.clone()),
             indexes: segments.unwritten_indexes().clone(),
-            recovery_point: offsets.durable_end(),
+            recovery_point: offsets.in_place_end(),
             truncations: offsets.truncations(),
             changes,
         }
@@ -332,6 +333,17 @@ impl<E: Env> LogCheckpoint<E> {
         Ok(())
     }
 
+    async fn sync_files(&self) -> io::Result<()> {
+        for file in self.changes.files.iter().chain(&self.files) {
+            file.sync().await?;
+        }
+        Ok(())
+    }
+
+    async fn sync_names(&self) -> io::Result<()> {
+        self.env.disk().sync_dir(&self.dir).await
+    }
+
     /// Renames the synced files to their final names.
     fn publish(&self) -> io::Result<()> {
         let disk = self.env.disk();
@@ -361,11 +373,15 @@ impl<E: Env> LogCheckpoint<E> {
     }
 }
 
-/// Up to this many logs are synced file by file. More are synced with one sync of the whole file system.
-const SYNCED_SINGLY_MAX: usize = 2;
+/// Up to this many logs are synced file by file, and side by side. They share a commit of the file
+/// system, and a flush finds few of their writes in the device's queue. More logs take a syncfs.
+pub(crate) const SYNCED_AT_ONCE: usize = 8;
 
 /// The same where that would sync each file of the directory. Each log keeps a descriptor meanwhile.
 pub(crate) const SYNCED_SINGLY_WITHOUT_SYNCFS_MAX: usize = 32;
+
+/// The files of more logs are written on another thread.
+const WRITTEN_INLINE_MAX: usize = 2;
 
 /// Executes checkpoints of logs in one log directory. Returns a `CompletedCheckpoint` for each. If the disk
 /// is full, `checkpoints` still has all of them, and the caller abandons them. After any other error the
@@ -376,7 +392,7 @@ pub async fn write_checkpoints<E: Env>(
     checkpoints: &mut Vec<LogCheckpoint<E>>,
 ) -> Result<Vec<CompletedCheckpoint>, WriteError> {
     let single_max = if env.disk().has_syncfs(directory) {
-        SYNCED_SINGLY_MAX
+        SYNCED_AT_ONCE
     } else {
         SYNCED_SINGLY_WITHOUT_SYNCFS_MAX
     };
@@ -385,19 +401,15 @@ pub async fn write_checkpoints<E: Env>(
     let write = if single { LogCheckpoint::write } else { LogCheckpoint::write_and_close };
     for_each(env, checkpoints, write).await?;
     if single {
-        for checkpoint in checkpoints.iter() {
-            for file in checkpoint.changes.files.iter().chain(&checkpoint.files) {
-                file.sync().await.map_err(WriteError::of_sync)?;
-            }
-        }
+        let synced = try_at_once(SYNCED_AT_ONCE, checkpoints, LogCheckpoint::sync_files).await;
+        synced.map_err(WriteError::of_sync)?;
     } else {
         all().await.map_err(WriteError::of_sync)?;
     }
     for_each(env, checkpoints, |checkpoint| checkpoint.publish()).await?;
     if single {
-        for checkpoint in checkpoints.iter() {
-            env.disk().sync_dir(&checkpoint.dir).await.map_err(WriteError::of_sync)?;
-        }
+        let synced = try_at_once(SYNCED_AT_ONCE, checkpoints, LogCheckpoint::sync_names).await;
+        synced.map_err(WriteError::of_sync)?;
     } else {
         all().await.map_err(WriteError::of_sync)?;
     }
@@ -411,7 +423,7 @@ async fn for_each<E: Env>(
     checkpoints: &mut Vec<LogCheckpoint<E>>,
     step: fn(&mut LogCheckpoint<E>) -> io::Result<()>,
 ) -> Result<(), WriteError> {
-    if checkpoints.len() <= SYNCED_SINGLY_MAX {
+    if checkpoints.len() <= WRITTEN_INLINE_MAX {
         return checkpoints.iter_mut().try_for_each(step).map_err(WriteError::of_write);
     }
     let mut taken = std::mem::take(checkpoints);

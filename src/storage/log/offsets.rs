@@ -1,6 +1,6 @@
 //! The start and end of a log, and how much of it is durable. Pure.
 //!
-//! start <= end, recovery_point <= durable_end <= end: asserted after each change.
+//! start <= end, recovery_point <= in_place_end <= durable_end <= end: asserted after each change.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +14,8 @@ pub struct LogOffsets {
     end: Offset,
     /// Everything below survives a power loss.
     durable_end: Offset,
+    /// Everything below is synced in the segments. Later durable records are in the journal.
+    in_place_end: Offset,
     /// Everything below is durable with its indexes, epochs and producers: recovery starts here.
     recovery_point: Offset,
     /// The number of truncations. Operations that began before a truncation are invalid after it.
@@ -23,12 +25,26 @@ pub struct LogOffsets {
 impl LogOffsets {
     /// The offsets of a log without records.
     pub fn empty(at: Offset) -> LogOffsets {
-        LogOffsets { start: at, end: at, durable_end: at, recovery_point: at, truncations: 0 }
+        LogOffsets {
+            start: at,
+            end: at,
+            durable_end: at,
+            in_place_end: at,
+            recovery_point: at,
+            truncations: 0,
+        }
     }
 
     /// The offsets of a log that was opened. Recovery has synced all records.
     pub fn recovered(start: Offset, end: Offset, recovery_point: Offset) -> LogOffsets {
-        let offsets = LogOffsets { start, end, durable_end: end, recovery_point, truncations: 0 };
+        let offsets = LogOffsets {
+            start,
+            end,
+            durable_end: end,
+            in_place_end: end,
+            recovery_point,
+            truncations: 0,
+        };
         offsets.check();
         offsets
     }
@@ -43,6 +59,10 @@ impl LogOffsets {
 
     pub fn durable_end(&self) -> Offset {
         self.durable_end
+    }
+
+    pub fn in_place_end(&self) -> Offset {
+        self.in_place_end
     }
 
     pub fn recovery_point(&self) -> Offset {
@@ -60,8 +80,14 @@ impl LogOffsets {
         self.end = end;
     }
 
-    /// Everything below `end` was synced.
+    /// Everything below `end` was synced in place.
     pub fn on_flushed(&mut self, end: Offset) {
+        self.on_journaled(end);
+        self.in_place_end = self.in_place_end.max(end);
+    }
+
+    /// Everything below `end` is in the journal, or synced in place.
+    pub fn on_journaled(&mut self, end: Offset) {
         assert!(end <= self.end, "nothing unwritten is durable");
         self.durable_end = self.durable_end.max(end);
         self.check();
@@ -80,7 +106,7 @@ impl LogOffsets {
             return false;
         }
         self.start = to;
-        self.recovery_point = self.recovery_point.max(to.min(self.durable_end));
+        self.recovery_point = self.recovery_point.max(to.min(self.in_place_end));
         self.check();
         true
     }
@@ -91,6 +117,7 @@ impl LogOffsets {
         // Batches are removed as a whole, so even deleted records before the cut may be removed.
         self.start = self.start.min(end);
         self.end = end;
+        self.in_place_end = self.in_place_end.min(end);
         self.durable_end = self.durable_end.min(end);
         self.recovery_point = self.recovery_point.min(end);
         self.truncations += 1;
@@ -104,7 +131,8 @@ impl LogOffsets {
 
     fn check(&self) {
         assert!(self.start <= self.end, "the log starts at or before its end");
-        assert!(self.recovery_point <= self.durable_end, "recovery trusts synced bytes only");
+        assert!(self.recovery_point <= self.in_place_end, "recovery trusts synced bytes only");
+        assert!(self.in_place_end <= self.durable_end, "what is synced in place is durable");
         assert!(self.durable_end <= self.end, "nothing unwritten is durable");
     }
 }

@@ -2,7 +2,9 @@
 //!
 //! A flush syncs records: the active segment, segments that were closed since the last flush, and the
 //! directory entries of these files. A log is in one flush at a time, so it always covers a prefix of the log.
+//! If a few appended bytes are all that has changed, the flush may copy them to the journal instead.
 
+use std::io::IoSlice;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
@@ -10,6 +12,8 @@ use serde::{Deserialize, Serialize};
 use crate::log::flush_batch::FlushBatch;
 use crate::log::packed::no_files;
 use crate::log::partition_metadata::PARTITION_METADATA_FILE;
+use crate::log::small_appends::{AppendedBytes, BatchMark, SmallAppends};
+use crate::protocol::records::batch::BatchHeader;
 use crate::types::Offset;
 
 /// What the next flush of one log has to sync.
@@ -21,6 +25,10 @@ pub struct PendingFlush<F> {
     closed_segments: Vec<F>,
     /// The active segment has unsynced records.
     active_segment: bool,
+    uses_journal: bool,
+    small_appends: Option<Box<SmallAppends>>,
+    /// The latest flush went to the journal, so the segments lack records that count as durable.
+    is_journaled: bool,
     /// The active segment after a failed write. The disk may have a part of the batch after the last
     /// record, and a wrong length.
     #[serde(serialize_with = "no_files", skip_deserializing)]
@@ -45,6 +53,9 @@ impl<F: Clone> PendingFlush<F> {
         PendingFlush {
             closed_segments: Vec::new(),
             active_segment: false,
+            uses_journal: false,
+            small_appends: None,
+            is_journaled: false,
             partial_write: None,
             partition_metadata: parent,
             directory,
@@ -68,8 +79,42 @@ impl<F: Clone> PendingFlush<F> {
         self.flushing.is_some()
     }
 
-    pub fn on_appended(&mut self) {
+    pub fn is_journaled(&self) -> bool {
+        self.is_journaled
+    }
+
+    pub fn use_journal(&mut self, is_used: bool) {
+        self.uses_journal = is_used;
+    }
+
+    /// To be called after each write at `position` of the active segment, before `on_appended`.
+    pub fn on_written(
+        &mut self,
+        position: u32,
+        parts: &[IoSlice<'_>],
+        is_large: impl FnOnce(usize) -> bool,
+    ) {
+        let Some(small) = &mut self.small_appends else { return };
+        if !self.active_segment {
+            small.begin(position);
+        }
+        small.on_written(parts, is_large);
+    }
+
+    pub fn on_appended(&mut self, batch: &BatchHeader) {
         self.active_segment = true;
+        if !self.uses_journal {
+            self.small_appends = None;
+            return;
+        }
+
+        let last_batch = BatchMark::of(batch);
+        let new = || Box::new(SmallAppends { last_batch, copy: None });
+        self.small_appends.get_or_insert_with(new).last_batch = last_batch;
+    }
+
+    fn take_copy(&mut self) -> Option<AppendedBytes> {
+        self.small_appends.as_mut()?.copy.take()
     }
 
     /// To be called when a write to the active segment has failed. This needs no flush at once, but the
@@ -86,7 +131,10 @@ impl<F: Clone> PendingFlush<F> {
     /// To be called when a segment was closed. `log` is its file, if it is open.
     pub fn on_segment_closed(&mut self, log: Option<&F>) {
         let partial_write = self.partial_write.take();
-        self.closed_segments.extend(match std::mem::take(&mut self.active_segment) {
+        self.small_appends = None;
+
+        let is_unsynced = std::mem::take(&mut self.active_segment) || self.is_journaled;
+        self.closed_segments.extend(match is_unsynced {
             true => log.cloned(),
             false => partial_write,
         });
@@ -101,6 +149,8 @@ impl<F: Clone> PendingFlush<F> {
 
     /// To be called when records were removed. The active segment must be synced again.
     pub fn on_truncated(&mut self) {
+        assert!(!self.is_journaled, "a log leaves the journal before it is truncated");
+        self.small_appends = None;
         self.active_segment = true;
         self.directory = true;
     }
@@ -111,7 +161,33 @@ impl<F: Clone> PendingFlush<F> {
         self.truncations_flushed != truncations
     }
 
-    /// Begins a flush: moves everything that was written up to `end` to `batch`.
+    /// Begins a flush through the journal, if nothing but a few appended bytes has changed.
+    pub fn begin_small(&mut self, end: Offset) -> Option<AppendedBytes> {
+        assert!(self.flushing.is_none(), "one flush at a time, so that it covers a prefix");
+
+        // A replay creates no file. Nor does it overwrite a batch, which a failed write may have left.
+        let has_new_names = self.directory || self.parent || self.partition_metadata;
+        if has_new_names || self.partial_write.is_some() {
+            return None;
+        }
+
+        let copy = self.take_copy()?;
+        assert!(self.closed_segments.is_empty(), "a roll changes the directory");
+        self.active_segment = false;
+        self.is_journaled = true;
+        self.flushing = Some(end);
+        Some(copy)
+    }
+
+    /// The segments with records that only the journal has made durable. The caller syncs them.
+    pub fn take_journaled(&mut self, active: Option<&F>) -> Vec<F> {
+        if !std::mem::take(&mut self.is_journaled) {
+            return Vec::new();
+        }
+        self.closed_segments.drain(..).chain(active.cloned()).collect()
+    }
+
+    /// Begins a flush in place: moves everything that was written up to `end` to `batch`.
     pub fn begin(
         &mut self,
         (end, truncations): (Offset, u32),
@@ -121,7 +197,10 @@ impl<F: Clone> PendingFlush<F> {
     ) {
         assert!(self.flushing.is_none(), "one flush at a time, so that it covers a prefix");
         self.closed_segments.drain(..).for_each(|file| batch.add_file(file));
-        if std::mem::take(&mut self.active_segment) {
+        self.take_copy();
+
+        let was_journaled = std::mem::take(&mut self.is_journaled);
+        if std::mem::take(&mut self.active_segment) || was_journaled {
             self.partial_write = None;
             batch.add_file(active.expect("what was written to is open").clone());
         }
@@ -147,9 +226,14 @@ impl<F: Clone> PendingFlush<F> {
         flushing
     }
 
-    /// To be called when the log was deleted. It is not synced any more.
-    pub fn abandon(&mut self) {
+    /// To be called when the log was deleted. Only what `take_journaled` returns is still synced.
+    pub fn abandon(&mut self, active: Option<&F>) {
         (self.active_segment, self.partition_metadata, self.partial_write) = (false, false, None);
-        self.closed_segments = Vec::new();
+        self.small_appends = None;
+
+        match self.is_journaled {
+            true => self.closed_segments.extend(active.cloned()),
+            false => self.closed_segments = Vec::new(),
+        }
     }
 }

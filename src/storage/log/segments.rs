@@ -77,6 +77,10 @@ impl<E: Env> Segments<E> {
         &self.dir
     }
 
+    pub fn shared_dir(&self) -> Arc<Path> {
+        self.dir.clone()
+    }
+
     pub fn on_renamed(&mut self, dir: &Path) {
         self.dir = dir.into();
     }

@@ -190,6 +190,8 @@ impl Partition {
         self: &Arc<Self>,
         segment: &SegmentReplacement<DynEnv>,
     ) -> Result<(), WriteError> {
+        self.leave_journal().await.map_err(WriteError::Failed)?;
+
         self.swap(segment).await.inspect_err(|error| {
             // The next start may complete it, so retention and truncation must leave the old segments alone.
             if let WriteError::Failed(error) = error {

@@ -9,6 +9,7 @@ use tokio::sync::{OwnedMutexGuard, OwnedRwLockReadGuard};
 
 use crate::config::topic::TopicConfig;
 use crate::directory::disk_errors::Remedy;
+use crate::directory::flusher::Flushable;
 use crate::directory::offset_checkpoint::CheckpointOffsets;
 use crate::directory::reserve::ReserveUse;
 use crate::env::Env;
@@ -109,9 +110,23 @@ impl Partition {
         segment_changes.lock_owned().await
     }
 
+    /// See `Flusher::leave_journal`. A partition that is unavailable, or has a pending truncation,
+    /// also stays out of the journal afterwards.
+    pub(super) async fn leave_journal(self: &Arc<Self>) -> io::Result<()> {
+        let logs: [Arc<dyn Flushable>; 1] = [self.clone()];
+        Box::pin(self.flusher.leave_journal(&logs)).await.map_err(io::Error::other)
+    }
+
+    /// Whether some records are durable only through the journal.
+    pub(crate) fn needs_writeback(&self) -> bool {
+        let state = self.lock_if_unpacked();
+        state.is_some_and(|state| state.log.in_place_end() < state.log.durable_end())
+    }
+
     /// After `on_deleted`: returns when no task uses the directory any more, so that it can be renamed.
-    pub async fn wait_until_unused(&self) {
-        drop(self.flusher.between_flushes().await);
+    pub async fn wait_until_unused(self: &Arc<Self>) {
+        // An offline directory keeps its journal, and the next start keeps what fits no log.
+        _ = self.leave_journal().await;
         let directory_in_use = self.lock().directory_in_use.clone();
         drop(directory_in_use.write().await);
     }
@@ -159,7 +174,7 @@ impl Partition {
             return;
         }
         state.unavailable = Some(Unavailable::Stopping);
-        if state.log.is_dirty() || state.log.durable_end() < state.log.end() {
+        if state.log.is_dirty() || state.log.in_place_end() < state.log.end() {
             // An error means that the directory is offline, which the close reports.
             let _ = self.flusher.request_flush(self);
         }
@@ -169,7 +184,7 @@ impl Partition {
     pub fn begin_close(&self) -> io::Result<Option<LogCheckpoint<DynEnv>>> {
         let mut state = self.lock();
         let stopping = matches!(state.unavailable, Some(Unavailable::Stopping));
-        if !stopping || state.log.durable_end() < state.log.end() {
+        if !stopping || state.log.in_place_end() < state.log.end() {
             return Err(io::Error::other("its last records are not durable"));
         }
         state.log.begin_close(!self.flusher.reserve().has_free_space())

@@ -362,6 +362,8 @@ impl Partition {
     ) -> Result<(), TruncateError> {
         let Some(_stays) = self.hold_directory() else { return Ok(()) };
         let _alone = self.hold_segments().await;
+        self.leave_journal().await?;
+
         loop {
             let now_ms = self.env.clock().wall_ms();
             let begun = {

@@ -93,6 +93,8 @@ impl Partition {
     ) -> io::Result<()> {
         let Some(_stays) = self.hold_directory() else { return Ok(()) };
         let _alone = self.hold_segments().await;
+        self.leave_journal().await?;
+
         {
             let mut state = self.lock();
             if state.check_readable(epoch).is_err() {

@@ -357,7 +357,7 @@ impl Bucket {
             page.names.retain(|name| is_garbage(name));
             let keys: Vec<String> =
                 page.names.iter().map(|name| format!("{folder}/{name}")).collect();
-            super::parallel::try_each(&keys, |key| self.delete(key)).await?;
+            crate::log::parallel::try_each(&keys, |key| self.delete(key)).await?;
             next = page.next;
             if next.is_none() {
                 return Ok(());

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use super::bucket::{Bucket, RemoteError, split_damage};
 use super::format::{ObjectId, PACKS, POINTS, Stored, point_key};
 use super::identity::{IDENTITY_KEY, StoreIdentity};
-use super::parallel::try_each;
 use super::point::{PointId, RestorePoint};
 use crate::env::store::ObjectVersion;
+use crate::log::parallel::try_each;
 use crate::types::cold::{ColdCollect, ColdSort};
 
 pub const CATALOG_KEY: &str = "backup";

@@ -14,11 +14,11 @@ use super::format::{
 };
 use super::manifest::{Manifest, RemoteSegment};
 use super::page_reader::OpenedManifest;
-use super::parallel::try_each;
 use super::point::{RestorePoint, StoredMetadata};
 use super::point_reader::StoredLog;
 use super::thinning::blocks_by_pack;
 use crate::env::store::{PutCondition, StoreError};
+use crate::log::parallel::try_each;
 use crate::types::cold::ColdCollect;
 use crate::types::{Offset, TopicId, TopicIdPartition};
 

@@ -6,8 +6,8 @@ use super::bucket::{Bucket, RemoteError};
 use super::format::{ObjectError, ObjectId, folder_of, manifest_key};
 use super::manifest::{Manifest, RemoteSegment};
 use super::pages::{Page, PageRef};
-use super::parallel::try_each;
 use super::point::PartitionPoint;
+use crate::log::parallel::try_each;
 use crate::types::TopicIdPartition;
 
 /// A manifest at the same revision, with the contents of some pages in place of their references.

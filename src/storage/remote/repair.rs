@@ -10,11 +10,11 @@ use super::catalog::{CATALOG_KEY, Catalog};
 use super::format::{ObjectError, ObjectId, Stored, folder_of, manifest_key};
 use super::identity::BROKERS;
 use super::manifest::{Manifest, RemoteSegment};
-use super::parallel::try_each;
 use super::point::RestorePoint;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::store::ObjectVersion;
+use crate::log::parallel::try_each;
 use crate::types::{Offset, TopicIdPartition};
 
 /// A manifest that is to replace a lost, corrupt or outdated one.

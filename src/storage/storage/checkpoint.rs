@@ -2,7 +2,7 @@
 //!
 //! | Durable step | A start after it |
 //! |---|---|
-//! | 1. Indexes, leader epochs and producers of each log | recovers from the old recovery point |
+//! | 1. Segments with records in the journal; then indexes, leader epochs and producers of each log | recovers from the old recovery point |
 //! | 2. The recovery points of the directory | recovers from the new one |
 //! | 3. The cleaned offsets | accepts gaps below them |
 //! | 4. The log starts | does not serve deleted records, so only now does the start of a log move |
@@ -17,9 +17,11 @@ use ottla_base::error;
 use crate::directory::LogDirectory;
 use crate::directory::disk_errors::Remedy;
 use crate::directory::error::DirectoryError;
+use crate::directory::flusher::Flushable;
 use crate::directory::name::TopicPartition;
 use crate::directory::offset_checkpoint::{OffsetCheckpoint, Offsets};
 use crate::directory::reserve::ReserveUse;
+use crate::env::clock::Clock;
 use crate::env::disk::Disk;
 use crate::env::erased::DynEnv;
 use crate::env::{Branches, Env};
@@ -112,9 +114,12 @@ impl Storage {
         room: Option<ReserveUse>,
     ) -> CheckpointOutcome {
         let mut done = CheckpointOutcome::Written;
+        // A syncfs would fill the device's queue with all segments, and flushes would wait behind them.
+        let is_gentle = room.is_none() && directory.flusher.is_journal_in_use();
         // A stop writes one checkpoint of all logs, because each sync costs time, and no client waits any
         // more.
         let together_max = match room {
+            _ if is_gentle => checkpoint::SYNCED_AT_ONCE,
             _ if !self.env.disk().has_syncfs(directory.files.path()) => {
                 checkpoint::SYNCED_SINGLY_WITHOUT_SYNCFS_MAX
             }
@@ -126,8 +131,13 @@ impl Storage {
                 break;
             }
             if done == CheckpointOutcome::Written {
+                let begun = self.env.clock().now();
                 done = self.checkpoint_chunk(directory, some, &begin, room).await;
                 some.iter().for_each(|partition| partition.pack());
+
+                if is_gentle && some.len() == together_max {
+                    directory.flusher.leave_room_after(begun).await;
+                }
             }
         }
         if done == CheckpointOutcome::Written {
@@ -146,6 +156,13 @@ impl Storage {
         begin: impl Fn(&Arc<Partition>) -> io::Result<Option<checkpoint::LogCheckpoint<DynEnv>>>,
         room: Option<ReserveUse>,
     ) -> CheckpointOutcome {
+        // A recovery point stays below the records that only the journal has.
+        let journaled = logs.iter().filter(|partition| partition.needs_writeback());
+        let journaled: Vec<Arc<dyn Flushable>> = journaled.map(|log| log.clone() as _).collect();
+        if directory.flusher.write_back(&journaled).await.is_err() {
+            return CheckpointOutcome::Offline;
+        }
+
         let done = loop {
             match self.checkpoint_batch(directory, logs, &begin).await {
                 Err(error @ WriteError::DiskFull(_))

@@ -20,6 +20,7 @@ use std::time::Duration;
 use ottla_base::{error, warn};
 
 use crate::directory::LogDirectory;
+use crate::directory::flusher::Flushable;
 use crate::directory::name::{LogState, TopicPartition};
 use crate::env::clock::Clock;
 use crate::env::disk::Disk;
@@ -341,6 +342,11 @@ impl Storage {
                 self.close_removed(&directory, partition, why);
             }
         }
+
+        // One by one, each log would wait for two fsyncs. An error shows again in the next step.
+        let open = logs.iter().filter_map(|log| log.partition.clone());
+        let open: Vec<Arc<dyn Flushable>> = open.map(|partition| partition as _).collect();
+        _ = directory.flusher.leave_journal(&open).await;
 
         let forgotten = self.forget_logs(&directory, &logs).await;
         let is_done =

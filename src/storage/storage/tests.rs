@@ -14,6 +14,7 @@ use crate::env::clock::Clock;
 use crate::protocol::records::batch::Batch;
 use crate::types::Offset;
 
+mod journal;
 mod node;
 mod sweep;
 

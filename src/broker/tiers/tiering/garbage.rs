@@ -1,9 +1,9 @@
 //! Once in a sweep, the leader of a partition deletes what `remote/deletion` allows.
 
+use crate::log::parallel::try_each;
 use crate::remote::deletion::KeptRevisions;
 use crate::remote::format::{folder_of, manifest_key};
 use crate::remote::manifest::Manifest;
-use crate::remote::parallel::try_each;
 use crate::tiers::tiering::leader::{Claim, LedManifest};
 use crate::tiers::tiering::{TierError, Tiering};
 

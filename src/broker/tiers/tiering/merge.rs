@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use ottla_base::warn;
 
+use crate::log::parallel::try_each;
 use crate::log::txn_index::AbortedTxn;
 use crate::partition::upload::LocalLog;
 use crate::protocol::records::batch::Batch;
@@ -16,7 +17,6 @@ use crate::remote::bucket::RemoteError;
 use crate::remote::format::{ObjectError, ObjectId, Stored, folder_of};
 use crate::remote::manifest::RemoteSegment;
 use crate::remote::merge::{MergeRules, bytes_of};
-use crate::remote::parallel::try_each;
 use crate::remote::writer::ObjectWriter;
 use crate::tiers::tiering::garbage::FULL_SWEEP_EVERY;
 use crate::tiers::tiering::leader::Claim;

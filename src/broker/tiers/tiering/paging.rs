@@ -7,11 +7,11 @@ use std::sync::Arc;
 use crate::controller::features::{OBJECT_STORE, OBJECT_STORE_PAGES};
 use crate::env::Env;
 use crate::env::store::PutCondition;
+use crate::log::parallel::try_each;
 use crate::remote::deletion::KeptRevisions;
 use crate::remote::format::{Stored, folder_of};
 use crate::remote::manifest::Manifest;
 use crate::remote::pages::{PageRef, Paging};
-use crate::remote::parallel::try_each;
 use crate::tiers::tiering::leader::Claim;
 use crate::tiers::tiering::{TierError, Tiering};
 

@@ -11,6 +11,7 @@ use ottla_base::warn;
 
 use crate::env::clock::Clock;
 use crate::env::{Branches, Env};
+use crate::log::parallel::try_each;
 use crate::partition::fetch::FetchError;
 use crate::partition::upload::{LocalBatches, LocalLog};
 use crate::remote::block::{RemoteBlock, RemoteIndex, SegmentFooter};
@@ -18,7 +19,6 @@ use crate::remote::bucket::{REWRITE_INTERVAL, split_damage};
 use crate::remote::format::{Stored, folder_of};
 use crate::remote::identity::IDENTITY_KEY;
 use crate::remote::manifest::{Manifest, RemoteSegment};
-use crate::remote::parallel::try_each;
 use crate::remote::writer::ObjectWriter;
 use crate::tiers::tiering::leader::{Claim, LedManifest};
 use crate::tiers::tiering::schedule::{

@@ -9,8 +9,10 @@ use ottla_testkit::with_disk::WithDisk;
 use tokio::sync::Semaphore;
 
 use super::*;
-use crate::env::disk::{Entry, File, Open, Space};
+use crate::env::disk::{Disk, Entry, File, Open, Space};
 use crate::env::erased::disk::DynFile;
+use crate::log::small_appends::{AppendedBytes, BatchMark, SmallFlush};
+use crate::types::TopicId;
 
 type FakeEnv = WithDisk<FakeDisk>;
 
@@ -48,16 +50,18 @@ impl Disk for FakeDisk {
     type Lock = ();
 
     fn open(&self, path: &Path, _: Open) -> io::Result<FakeFile> {
-        Ok(FakeFile(self.clone(), path.display().to_string()))
+        let path = path.to_str().unwrap();
+        let name = if path.starts_with("/data/journal-") { "journal" } else { path };
+        Ok(FakeFile(self.clone(), name.to_owned()))
     }
     fn create_dir_all(&self, _: &Path) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
     fn rename(&self, _: &Path, _: &Path) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
+        Ok(())
     }
     fn remove(&self, _: &Path) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
+        Ok(())
     }
     fn remove_dir_all(&self, _: &Path) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
@@ -72,7 +76,7 @@ impl Disk for FakeDisk {
         Err(io::ErrorKind::Unsupported.into())
     }
     fn space(&self, _: &Path) -> io::Result<Space> {
-        Err(io::ErrorKind::Unsupported.into())
+        Ok(Space { total_bytes: 4 << 20, usable_bytes: 4 << 20, usable_files: 100 })
     }
     fn lock(&self, _: &Path) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
@@ -87,13 +91,13 @@ impl Disk for FakeDisk {
 
 impl File for FakeFile {
     fn len(&self) -> io::Result<u64> {
-        Err(io::ErrorKind::Unsupported.into())
+        Ok(0)
     }
     fn set_len(&self, _: u64) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
+        Ok(())
     }
     fn write_at(&self, _: u64, _: &[io::IoSlice<'_>]) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
+        Ok(())
     }
     fn try_read_at(&self, _: u64, _: u32, _: &mut BytesMut) -> io::Result<Option<u32>> {
         Err(io::ErrorKind::Unsupported.into())
@@ -109,14 +113,23 @@ impl File for FakeFile {
 /// A log that is appended to by counting.
 struct Member {
     mark: FlushFlags,
+    id: Option<TopicIdPartition>,
+    size: Size,
     file: DynFile,
     directory: Option<PathBuf>,
     state: Mutex<MemberState>,
     told: Notify,
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum Size {
+    Small,
+    Large,
+}
+
 #[derive(Debug, Default)]
 struct MemberState {
+    is_journaled: bool,
     end: Offset,
     durable_end: Offset,
     syncing: Option<Offset>,
@@ -127,7 +140,7 @@ struct MemberState {
 impl Member {
     fn new(file: DynFile) -> Arc<Member> {
         let (mark, state, told) = (FlushFlags::default(), Mutex::default(), Notify::new());
-        Arc::new(Member { mark, file, directory: None, state, told })
+        Arc::new(Member { mark, id: None, size: Size::Large, file, directory: None, state, told })
     }
 
     fn append(self: &Arc<Self>, flusher: &Flusher) -> Result<Offset, Arc<DirectoryOffline>> {
@@ -149,11 +162,31 @@ impl Flushable for Member {
         &self.mark
     }
 
+    fn journal_id(&self) -> Option<TopicIdPartition> {
+        self.id
+    }
+
+    fn begin_small_flush(&self) -> Unflushed<DynFile> {
+        if self.size == Size::Large {
+            return Unflushed::InPlace;
+        }
+
+        let mut state = self.state.lock().unwrap();
+        let end = state.end;
+        assert_eq!(state.syncing.replace(end), None, "one sync of a member at a time");
+        state.is_journaled = true;
+
+        let follows = BatchMark { size_bytes: 1, header_crc: 0 };
+        let copy = AppendedBytes { position: 1, follows, bytes: vec![0] };
+        let dir = Path::new("/data/t-0").into();
+        Unflushed::Small(SmallFlush { dir, segment: Offset(0), file: self.file.clone(), copy, end })
+    }
+
     fn begin_flush(&self, round: &mut FlushBatch<DynFile>) -> Option<Offset> {
         let mut state = self.state.lock().unwrap();
         state.begun += 1;
         assert_eq!(state.syncing, None, "one sync of a member at a time");
-        if state.end == state.durable_end {
+        if !std::mem::take(&mut state.is_journaled) && state.end == state.durable_end {
             return None;
         }
         round.add_file(self.file.clone());
@@ -193,6 +226,32 @@ fn members<const N: usize>(env: &FakeEnv, names: [&'static str; N]) -> [Arc<Memb
     names.map(|name| Member::new(erased.disk().open(Path::new(name), Open::New).unwrap()))
 }
 
+fn partitions<const N: usize>(
+    env: &FakeEnv,
+    names: [&'static str; N],
+    size: Size,
+) -> [Arc<Member>; N] {
+    let mut logs = members(env, names);
+    for (index, log) in (0..).zip(&mut logs) {
+        let log = Arc::get_mut(log).unwrap();
+        log.id = Some((TopicId([size as u8; 16]), index));
+        log.size = size;
+    }
+    logs
+}
+
+/// The first flush of a partition makes the flusher create its journal.
+async fn with_journal() -> (FakeEnv, Flusher) {
+    let (env, flusher) = fake(FOREVER);
+    let [first] = partitions(&env, ["first"], Size::Large);
+    first.append(&flusher).unwrap();
+    settle().await;
+
+    assert!(flusher.shared.queue().journaled.has_room());
+    synced(&env);
+    (env, flusher)
+}
+
 fn synced(env: &FakeEnv) -> Vec<String> {
     std::mem::take(&mut env.disk().0.synced.lock().unwrap())
 }
@@ -219,24 +278,20 @@ async fn what_is_marked_is_synced_and_told() {
 #[tokio::test]
 async fn while_one_sync_runs_the_next_one_gathers() {
     let (env, flusher) = fake(0);
-    let [a, b] = members(&env, ["a", "b"]);
+    let [a] = members(&env, ["a"]);
     a.append(&flusher).unwrap();
     settle().await;
-    // On a busy machine the first flush may count as slow by now.
-    flusher.shared.queue().overtaken_from = Some(Instant(Duration::from_secs(3600)));
     for _ in 0..1000 {
         a.append(&flusher).unwrap();
-        b.append(&flusher).unwrap();
     }
     assert_eq!(a.state.lock().unwrap().durable_end, Offset(0), "the first sync is under way");
     env.disk().0.permits.add_permits(1);
     a.durable(Offset(1)).await;
     assert_eq!(a.state.lock().unwrap().durable_end, Offset(1), "what came later is not covered");
-    env.disk().0.permits.add_permits(2);
+    env.disk().0.permits.add_permits(1);
     a.durable(Offset(1001)).await;
-    b.durable(Offset(1000)).await;
-    assert_eq!(synced(&env), ["a", "a", "b"]);
-    assert_eq!(flusher.counts(), FlushCounts { flushes: 2, logs: 3 });
+    assert_eq!(synced(&env), ["a", "a"]);
+    assert_eq!(flusher.counts(), FlushCounts { flushes: 2, logs: 2 });
     assert_eq!(a.state.lock().unwrap().begun, 2, "marked once however often it asked");
 }
 
@@ -245,7 +300,6 @@ async fn slow_log(env: &FakeEnv, flusher: &Flusher) -> Arc<Member> {
     let [slow] = members(env, ["slow"]);
     slow.append(flusher).unwrap();
     settle().await;
-    env.clock().sleep(2 * SLOW_FLUSH).await;
     slow
 }
 
@@ -267,34 +321,19 @@ async fn a_slow_flush_holds_up_only_its_own_logs() {
 }
 
 #[tokio::test]
-async fn a_log_that_comes_just_after_many_busy_ones_does_not_wait_for_them() {
-    let (env, flusher) = fake(FOREVER);
-    let busy = members(&env, ["slow"; 20]);
+async fn many_slow_logs_hold_up_neither_the_metadata_log_nor_a_small_one() {
+    let (env, flusher) = with_journal().await;
+    let busy = partitions(&env, ["slow"; 20], Size::Large);
     for _ in 0..2 {
         busy.iter().for_each(|log| _ = log.append(&flusher).unwrap());
         settle().await;
     }
 
-    let [quick] = members(&env, ["quick"]);
-    let end = quick.append(&flusher).unwrap();
-    assert!(env.clock().timeout(Duration::from_secs(60), quick.durable(end)).await.is_ok());
-    assert_eq!(synced(&env), ["quick"]);
-}
-
-#[tokio::test]
-async fn a_directory_is_not_synced_beside_a_flush_that_may_fail_for_it() {
-    let (env, flusher) = fake(FOREVER);
-    slow_log(&env, &flusher).await;
-    let [mut new] = members(&env, ["new"]);
-    Arc::get_mut(&mut new).unwrap().directory = Some("/data".into());
-    new.append(&flusher).unwrap();
-    settle().await;
-
-    env.disk().0.fails.store(true, Ordering::SeqCst);
-    env.disk().0.slow_permits.add_permits(1);
-    assert!(flusher.ended().await.is_some());
-    assert_eq!(synced(&env), ["slow"]);
-    assert_eq!(new.state.lock().unwrap().failed, 1);
+    for log in [members(&env, ["metadata"]), partitions(&env, ["small"], Size::Small)].concat() {
+        let end = log.append(&flusher).unwrap();
+        assert!(env.clock().timeout(Duration::from_secs(60), log.durable(end)).await.is_ok());
+    }
+    assert_eq!(synced(&env), ["metadata", "journal"]);
 }
 
 #[tokio::test]
@@ -309,6 +348,7 @@ async fn a_failure_beside_a_slow_flush_fails_that_one_too() {
     env.disk().0.fails.store(false, Ordering::SeqCst);
     env.disk().0.slow_permits.add_permits(1);
     assert!(flusher.ended().await.is_some());
+    settle().await;
     for log in [slow, quick] {
         let state = log.state.lock().unwrap();
         assert_eq!((state.failed, state.durable_end), (1, Offset(0)));
@@ -316,52 +356,88 @@ async fn a_failure_beside_a_slow_flush_fails_that_one_too() {
 }
 
 #[tokio::test]
-async fn connections_that_are_ready_append_before_the_sync_begins() {
-    let (env, flusher) = fake(FOREVER);
-    let logs = members(&env, ["a", "b", "c"]);
-    let tasks = logs.clone().map(|log| {
-        let flusher = flusher.clone();
-        tokio::spawn(async move {
-            let end = log.append(&flusher).unwrap();
-            log.durable(end).await;
-        })
+async fn connections_that_are_ready_share_one_sync_of_the_journal() {
+    let (env, flusher) = with_journal().await;
+    let before = flusher.counts();
+    let tasks = partitions(&env, ["a"; 100], Size::Small).map(|log| {
+        let end = log.append(&flusher).unwrap();
+        tokio::spawn(async move { log.durable(end).await })
     });
     for task in tasks {
         task.await.unwrap();
     }
-    assert_eq!(flusher.counts(), FlushCounts { flushes: 1, logs: 3 });
+
+    assert_eq!(synced(&env), ["journal"]);
+    let expected = FlushCounts { flushes: before.flushes + 1, logs: before.logs + 100 };
+    assert_eq!(flusher.counts(), expected);
 }
 
 #[tokio::test]
-async fn few_are_synced_one_by_one_and_many_all_at_once() {
-    let (env, flusher) = fake(FOREVER);
-    let [a, b] = members(&env, ["a", "b"]);
-    for log in [&a, &b] {
-        log.append(&flusher).unwrap();
-    }
-    b.durable(Offset(1)).await;
-    assert_eq!(synced(&env), ["a", "b"]);
-    let many = members(&env, ["c"; 100]);
+async fn many_large_logs_that_wait_are_synced_all_at_once() {
+    let (env, flusher) = with_journal().await;
+    let many = partitions(&env, ["c"; 100], Size::Large);
     many.iter().for_each(|log| _ = log.append(&flusher).unwrap());
-    many[99].durable(Offset(1)).await;
-    assert_eq!(synced(&env), ["all /data"]);
+    settle().await;
+
+    let mut synced = synced(&env);
+    synced.sort();
+    assert_eq!(synced, [&["all /data"][..], &["c"; 16]].concat());
+    assert!(many.iter().all(|log| log.state.lock().unwrap().durable_end == Offset(1)));
 }
 
 #[tokio::test]
-async fn directories_are_synced_once_with_the_files() {
+async fn directories_are_synced_with_the_files() {
     let (env, flusher) = fake(FOREVER);
-    let logs = members(&env, ["a", "b"]).map(|mut log| {
-        Arc::get_mut(&mut log).unwrap().directory = Some("/data/new".into());
-        log
-    });
-    let [a, b] = &logs;
-    a.append(&flusher).unwrap();
-    a.durable(Offset(1)).await;
+    let [mut log] = members(&env, ["a"]);
+    Arc::get_mut(&mut log).unwrap().directory = Some("/data/new".into());
+    log.append(&flusher).unwrap();
+    log.durable(Offset(1)).await;
     assert_eq!(synced(&env), ["a", "dir /data/new"]);
-    a.append(&flusher).unwrap();
-    b.append(&flusher).unwrap();
-    b.durable(Offset(1)).await;
-    assert_eq!(synced(&env), ["all /data"]);
+}
+
+#[tokio::test]
+async fn a_log_leaves_the_journal_after_its_flush_in_place_and_a_void() {
+    let (env, flusher) = with_journal().await;
+    let [log] = partitions(&env, ["slow"], Size::Small);
+    log.durable(log.append(&flusher).unwrap()).await;
+    assert_eq!(synced(&env), ["journal"]);
+
+    let leaving = tokio::spawn({
+        let (flusher, log) = (flusher.clone(), log.clone());
+        async move { flusher.leave_journal(&[log]).await.unwrap() }
+    });
+    settle().await;
+    assert!(!leaving.is_finished());
+
+    // The void would hit this record, if that went to the journal.
+    let end = log.append(&flusher).unwrap();
+    env.disk().0.slow_permits.add_permits(1);
+    leaving.await.unwrap();
+    assert_eq!(synced(&env)[..2], ["slow", "journal"]);
+    assert!(log.state.lock().unwrap().durable_end < end);
+}
+
+#[tokio::test]
+async fn a_full_journal_sends_small_logs_in_place_until_it_is_recycled() {
+    let (env, flusher) = with_journal().await;
+    let [slow, log] = partitions(&env, ["slow", "a"], Size::Small);
+    slow.durable(slow.append(&flusher).unwrap()).await;
+    let flush = async || {
+        synced(&env);
+        log.durable(log.append(&flusher).unwrap()).await;
+        settle().await;
+        synced(&env)
+    };
+
+    // Each file has 16 blocks, and the first one cannot be recycled.
+    for _ in 0..32 {
+        flush().await;
+    }
+    assert_eq!(flush().await, ["a"]);
+
+    env.disk().0.slow_permits.add_permits(1);
+    flusher.shared.until(|queue| queue.journaled.is_empty()).await.unwrap();
+    assert_eq!(flush().await, ["journal"]);
 }
 
 #[tokio::test]
@@ -371,12 +447,12 @@ async fn a_failed_sync_takes_the_directory_offline_for_good() {
     env.disk().0.fails.store(true, Ordering::SeqCst);
     covered.append(&flusher).unwrap();
     settle().await;
-    flusher.shared.queue().overtaken_from = Some(Instant(Duration::from_secs(3600)));
     queued.append(&flusher).unwrap();
     flusher.request_flush_by(&timed, env.clock().now().after(Duration::from_secs(3600))).unwrap();
     assert!(flusher.offline().is_none());
     env.disk().0.permits.add_permits(FOREVER);
     let offline = flusher.ended().await.unwrap();
+    settle().await;
     assert_eq!(offline.to_string(), "log directory /data is offline: the device is gone");
     for log in [&covered, &queued, &timed] {
         let state = log.state.lock().unwrap();
@@ -463,5 +539,4 @@ async fn every_append_becomes_durable_on_a_real_disk() {
     flusher.close().await.unwrap();
     assert!(logs.iter().all(|log| log.state.lock().unwrap().durable_end == Offset(50)));
     assert_eq!(flusher.counts().logs, 300);
-    assert!(flusher.counts().flushes < 300, "commits are shared");
 }

@@ -76,12 +76,13 @@ async fn the_fetcher_of_an_earlier_leader_does_not_end_a_truncation() {
 async fn a_directory_is_in_use_while_a_flush_may_sync_it_by_its_name() {
     let dir = tempfile::tempdir().unwrap();
     let follower = follower(&dir).await;
-    let is_unused =
-        || tokio::time::timeout(std::time::Duration::ZERO, follower.wait_until_unused());
-    let flush = follower.flusher.between_flushes().await;
-    assert!(is_unused().await.is_err());
-    drop(flush);
-    assert!(is_unused().await.is_ok());
+    follower.flusher.request_flush(&follower).unwrap();
+    while follower.lock().log.is_dirty() {
+        tokio::task::yield_now().await;
+    }
+
+    follower.wait_until_unused().await;
+    assert!(follower.lock().log.is_flushed());
 }
 
 #[tokio::test]

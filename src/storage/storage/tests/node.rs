@@ -53,6 +53,7 @@ pub struct Node {
     pub env: MemoryEnv,
     pub storage: Arc<Storage>,
     pub promises: Promises,
+    pub segment_bytes: u32,
     publisher: Publisher,
 }
 
@@ -82,6 +83,19 @@ pub fn image(options: &[(&str, &str)]) -> Promises {
     let mut promises = Promises::default();
     promises.create(TOPIC_ID, options);
     promises
+}
+
+pub fn options_with(log_dirs: &str) -> Layers {
+    let options = [
+        ("node.id", "1"),
+        ("log.dirs", log_dirs),
+        ("log.cleaner.dedupe.buffer.size", "1048577"),
+        ("log.cleaner.backoff.ms", "1000"),
+    ];
+    let setting = |(name, value): (&str, &str)| {
+        (name.into(), Setting { value: value.into(), origin: Origin::CommandLine })
+    };
+    Layers::new(options.map(setting).into())
 }
 
 impl Promises {
@@ -136,16 +150,7 @@ impl Promises {
 
 impl Node {
     pub async fn start(env: &MemoryEnv, promises: Promises) -> Result<Node, String> {
-        let options = [
-            ("node.id", "1"),
-            ("log.dirs", "/a,/b"),
-            ("log.cleaner.dedupe.buffer.size", "1048577"),
-            ("log.cleaner.backoff.ms", "1000"),
-        ];
-        let setting = |(name, value): (&str, &str)| {
-            (name.into(), Setting { value: value.into(), origin: Origin::CommandLine })
-        };
-        let layers = Layers::new(options.map(setting).into());
+        let layers = options_with("/a,/b");
         let config = BrokerConfig::resolve(&layers).unwrap();
         let mut disks = LogDirectories::open(&env.erased(), &config, &ExpectedCluster::Existing)
             .await
@@ -160,7 +165,8 @@ impl Node {
         });
         let storage =
             Storage::new(&env.erased(), &disks, metadata, settings.into(), Box::new(|_| {}));
-        let node = Node { env: env.clone(), storage, promises, publisher };
+        let node =
+            Node { env: env.clone(), storage, promises, segment_bytes: SEGMENT_BYTES, publisher };
         node.apply_with(&mut disks.logs).await;
         node.storage.quarantine_stray_logs(disks.logs, &node.promises.image).await;
         Ok(node)
@@ -174,6 +180,12 @@ impl Node {
         node.write(2).await;
         assert_eq!(node.promises.acknowledged.len(), 5);
         node
+    }
+
+    /// Small appends to the active segment go to the journal.
+    pub async fn write_to_journal(&mut self, count: usize) {
+        self.segment_bytes = 1 << 20;
+        self.write(count).await;
     }
 
     pub async fn apply(&self) {
@@ -197,7 +209,7 @@ impl Node {
             let Some(partition) = self.hosted().map(|it| it.partition) else { return };
             // The options of a topic allow no such small segments.
             let config = crate::config::topic::TopicConfig {
-                segment_bytes: SEGMENT_BYTES as i32,
+                segment_bytes: self.segment_bytes as i32,
                 ..(*partition.config()).clone()
             };
             partition.on_configured(config.into(), i64::MAX);

@@ -164,6 +164,25 @@ fn checkpoint() {
 }
 
 #[test]
+fn journal_and_its_writeback() {
+    sweep(&[], async |node| {
+        node.write_to_journal(2).await;
+        node.env.clock().sleep(Duration::from_secs(25)).await;
+        node.write_to_journal(1).await;
+    });
+}
+
+#[test]
+fn replay() {
+    sweep(&[], async |node| {
+        node.write_to_journal(1).await;
+        node.storage.directories[0].flusher.take_offline(io::Error::other("the process ends"));
+        node.env.disk().release_locks();
+        _ = Node::start(&node.env, node.promises.clone()).await;
+    });
+}
+
+#[test]
 fn stop() {
     sweep(&[], async |node| node.storage.stop(None, || (Offset(0), None)).await);
 }

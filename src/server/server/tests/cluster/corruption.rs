@@ -3,6 +3,8 @@
 use ottla_testkit::memory::Call;
 
 use super::*;
+use crate::directory::journal::{MARKER, generation_of};
+use crate::env::disk::Disk;
 use crate::protocol::records::batch::Batch;
 
 const OLD: &str = "/disk/data/old-0/00000000000000000000.log";
@@ -76,6 +78,14 @@ impl Written {
     async fn crash_all(&mut self, damage: impl Fn(&Written, usize, &MemoryDisk)) {
         let disks = [1, 2, 3].map(|id| self.cluster.kill(id));
         for (id, disk) in (1..).zip(disks) {
+            // A replay would repair the damage first. Large batches have no copy in the journal.
+            let is_journal = |name: &str| name == MARKER || generation_of(name).is_some();
+            for path in disk.paths() {
+                if path.file_name().is_some_and(|name| is_journal(name.to_str().unwrap())) {
+                    disk.remove(&path).unwrap();
+                }
+            }
+
             damage(self, id, &disk);
             self.cluster.start_node(id, disk);
         }

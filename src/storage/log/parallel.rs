@@ -1,4 +1,4 @@
-//! Several calls at once in one task, because a store takes long for each. They are polled in a fixed order.
+//! Several calls at once in one task, because a disk or a store takes long for each. They are polled in a fixed order.
 
 use std::future::{Future, poll_fn};
 use std::task::Poll;

@@ -1,0 +1,88 @@
+//! Flushes that sync the files of a log. Each log has a flush of its own, unless many are waiting.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::{FLUSHING, Flushable, Phase, Shared, WRITE_BACK};
+use crate::directory::batch_sync::{SYNCED_TOGETHER_MIN, sync_batch};
+use crate::env::Env;
+use crate::log::flush_batch::FlushBatch;
+
+/// The flushes that run side by side. The metadata log does not wait for one of them to end.
+const TASKS_MAX: usize = 16;
+
+#[derive(Default)]
+pub(super) struct InPlaceQueue {
+    /// Logs wait only while all tasks are busy.
+    waiting: VecDeque<Arc<dyn Flushable>>,
+    tasks: usize,
+}
+
+impl InPlaceQueue {
+    pub fn is_idle(&self) -> bool {
+        self.tasks == 0
+    }
+}
+
+impl Shared {
+    /// `log` has the flag `FLUSHING`, and its flush has not begun.
+    pub(super) fn flush_in_place(self: &Arc<Self>, log: Arc<dyn Flushable>) {
+        let is_partition = log.journal_id().is_some();
+        let mut queue = self.queue();
+        if is_partition && !std::mem::replace(&mut queue.wants_journal, true) {
+            self.changed.notify_waiters();
+        }
+
+        if is_partition && queue.in_place.tasks >= TASKS_MAX {
+            return queue.in_place.waiting.push_back(log);
+        }
+        queue.in_place.tasks += 1;
+        drop(queue);
+
+        let shared = self.clone();
+        self.env.spawn("flush", async move {
+            let mut logs = vec![log];
+            while !logs.is_empty() {
+                shared.sync_logs(logs).await;
+                logs = shared.take_waiting();
+            }
+        });
+    }
+
+    async fn sync_logs(&self, logs: Vec<Arc<dyn Flushable>>) {
+        let mut batch = FlushBatch::default();
+        let ends: Vec<_> = logs.iter().map(|log| log.begin_flush(&mut batch)).collect();
+
+        if !batch.is_empty() && self.offline.get().is_none() {
+            let sync = || sync_batch(self.env.disk(), &self.directory, &batch);
+            if let Err(error) = self.timed_flush(sync()).await {
+                self.go_offline(error);
+            }
+        }
+        drop(batch);
+
+        // A log gets no entry in the journal during its flush. So this flush also serves a request
+        // for a writeback that came after it began.
+        for (log, end) in logs.into_iter().zip(ends) {
+            self.finish(log, end, FLUSHING | WRITE_BACK);
+        }
+    }
+
+    /// The logs for the next flush of a task. Without any, the task must end.
+    fn take_waiting(&self) -> Vec<Arc<dyn Flushable>> {
+        let mut queue = self.queue();
+        let InPlaceQueue { waiting, tasks } = &mut queue.in_place;
+        if waiting.len() >= SYNCED_TOGETHER_MIN {
+            return std::mem::take(waiting).into();
+        }
+        if let Some(log) = waiting.pop_front() {
+            return vec![log];
+        }
+
+        *tasks -= 1;
+        if queue.phase == Phase::Draining {
+            self.work.notify_one();
+        }
+        Vec::new()
+    }
+}

@@ -1,0 +1,196 @@
+//! Syncs the segments whose records are in the journal, and frees the journal.
+//!
+//! While the journal has no room, or does not exist, all logs sync in place. That slows appends
+//! down, and loses nothing.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{DirectoryOffline, Flushable, Flusher, Phase, Queue, WRITE_BACK};
+use crate::directory::disk_errors::Remedy;
+use crate::directory::journal;
+use crate::directory::journal::file::JournalFile;
+use crate::directory::journal::live_logs::LiveLogs;
+use crate::directory::reserve::ReserveUse;
+use crate::env::Env;
+use crate::env::clock::Clock;
+use crate::env::disk::Disk;
+use crate::log::checkpoint::SYNCED_AT_ONCE;
+use crate::types::Instant;
+use crate::types::bound::Bound;
+
+/// Each file of the journal has at most this fraction of the disk.
+const DISK_PARTS: u64 = 64;
+
+const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A step that took longer has met a stall, and does not show how busy the device is.
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+type Outcome = Result<(), Arc<DirectoryOffline>>;
+
+impl Flusher {
+    /// Whether small appends were flushed lately. A burst of other writes would delay the next ones.
+    pub(crate) fn is_journal_in_use(&self) -> bool {
+        !self.shared.queue().journaled.is_empty()
+    }
+
+    /// Writes a few logs back at a time, unless the journal is full or the node stops.
+    async fn write_back_slowly(&self, mut logs: &[Arc<dyn Flushable>]) -> Outcome {
+        let may_wait = |queue: &Queue| queue.journaled.has_room() && queue.phase == Phase::Running;
+        while logs.len() > SYNCED_AT_ONCE && may_wait(&self.shared.queue()) {
+            let begun = self.shared.env.clock().now();
+            self.write_back(&logs[..SYNCED_AT_ONCE]).await?;
+            logs = &logs[SYNCED_AT_ONCE..];
+
+            if !self.shared.queue().journaled.is_half_full() {
+                self.leave_room_after(begun).await;
+            }
+        }
+        self.write_back(logs).await
+    }
+
+    /// Pauses for as long as a step of background syncs has taken, so that flushes find the device free.
+    pub(crate) async fn leave_room_after(&self, begun: Instant) {
+        let clock = self.shared.env.clock();
+        clock.sleep(clock.now().since(begun).min(PAUSE_MAX)).await;
+    }
+
+    /// Returns when all that `logs` had in the journal is synced in place.
+    pub(crate) async fn write_back(&self, logs: &[Arc<dyn Flushable>]) -> Outcome {
+        for log in logs {
+            log.flush_flags().set(WRITE_BACK);
+            self.shared.request(log.clone())?;
+        }
+
+        for log in logs {
+            self.shared.until(|_| !log.flush_flags().has(WRITE_BACK)).await?;
+        }
+
+        // An offline directory has forgotten which logs are in its journal, so `logs` may lack some.
+        self.offline().cloned().map_or(Ok(()), Err)
+    }
+
+    /// The task that creates, recycles and removes the files. An offline directory keeps them.
+    pub(super) async fn maintain_journal(self) {
+        let is_wanted = |queue: &Queue| queue.wants_journal || queue.phase != Phase::Running;
+        if self.shared.until(is_wanted).await.is_ok() && self.is_running() {
+            _ = self.run_journal().await;
+        }
+
+        self.shared.journal.lock().await.take();
+        self.shared.enter(Phase::Draining);
+    }
+
+    async fn run_journal(&self) -> Outcome {
+        let shared = &self.shared;
+        let mut oldest = shared.env.random_u64() >> 1;
+
+        if let Some(mut spare) = self.create_journal(oldest).await {
+            while self.wait_for_switch().await? {
+                self.switch_and_write_back(&mut spare).await?;
+                self.recycle(&mut spare).await?;
+                oldest += 1;
+            }
+
+            shared.journal.lock().await.take();
+            let logs = shared.queue().journaled.on_switched();
+            self.write_back(&logs).await?;
+        }
+
+        if self.offline().is_none() {
+            let generations = [oldest, oldest + 1];
+            let removed = journal::remove(shared.env.disk(), &shared.directory, &generations).await;
+            _ = self.check_sync(removed);
+        }
+        Ok(())
+    }
+
+    /// Returns the spare file. `None` if the directory is closed or goes offline first.
+    async fn create_journal(&self, generation: u64) -> Option<JournalFile> {
+        let shared = &self.shared;
+        let disk = shared.env.disk();
+        let [first, spare] = loop {
+            // The space that the reserve has freed is not for the journal.
+            if self.reserve().has_free_space() {
+                let created =
+                    JournalFile::create_both(disk, &shared.directory, shared.id, generation);
+                match created.await {
+                    Ok(files) => break files,
+                    Err(error) => _ = self.on_error(&error, None),
+                }
+            }
+
+            let is_closed = shared.until(|queue| queue.phase != Phase::Running);
+            _ = shared.env.clock().timeout(DISK_FULL_RETRY_INTERVAL, is_closed).await;
+            if !self.is_running() {
+                return None;
+            }
+        };
+
+        let total_bytes = disk.space(&shared.directory).map_or(0, |space| space.total_bytes);
+        let bound = shared.env.bound(Bound::JournalFileBytes);
+        let bytes_max = match total_bytes / DISK_PARTS {
+            // Some file systems do not tell their size.
+            0 => bound,
+            share => bound.min(share as usize),
+        };
+        shared.queue().journaled = LiveLogs::new(bytes_max);
+        *shared.journal.lock().await = Some(first);
+        Some(spare)
+    }
+
+    /// Returns false if the directory is being closed.
+    async fn wait_for_switch(&self) -> Result<bool, Arc<DirectoryOffline>> {
+        let clock = self.shared.env.clock();
+        while self.is_running() {
+            let switch_at = self.shared.queue().journaled.switch_at();
+            let changed = self.shared.until(|queue| {
+                queue.journaled.switch_at() != switch_at || queue.phase != Phase::Running
+            });
+
+            match switch_at {
+                None => changed.await?,
+                Some(deadline) if deadline <= clock.now() => return Ok(true),
+                Some(deadline) => tokio::select! {
+                    biased;
+                    changed = changed => changed?,
+                    () = clock.sleep_until(deadline) => return Ok(true),
+                },
+            }
+        }
+        Ok(false)
+    }
+
+    async fn switch_and_write_back(&self, spare: &mut JournalFile) -> Outcome {
+        let mut journal = self.shared.journal.lock().await;
+        journal.as_mut().expect("only this task takes the file").switch_to(spare);
+        let logs = self.shared.queue().journaled.on_switched();
+        drop(journal);
+
+        self.write_back_slowly(&logs).await
+    }
+
+    async fn recycle(&self, file: &mut JournalFile) -> Outcome {
+        let shared = &self.shared;
+        while let Err(error) = file.recycle(shared.env.disk(), &shared.directory).await {
+            let remedy = self.on_error(&error, Some(ReserveUse::Essential));
+            if remedy == Remedy::Retry {
+                continue;
+            }
+            if !self.is_running() {
+                self.take_offline(error.into_io());
+                return Err(shared.why_ended());
+            }
+            shared.env.clock().sleep(DISK_FULL_RETRY_INTERVAL).await;
+        }
+
+        shared.queue().journaled.on_recycled();
+        shared.changed.notify_waiters();
+        Ok(())
+    }
+
+    fn is_running(&self) -> bool {
+        self.offline().is_none() && self.shared.queue().phase == Phase::Running
+    }
+}

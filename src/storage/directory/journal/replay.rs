@@ -1,0 +1,311 @@
+//! Replays the journal at a start, before any log is recovered, and then removes it.
+//!
+//! | Durable step | A start after it |
+//! |---|---|
+//! | 1. Each batch is in its segment, or in a `-stray` directory if it does not fit there | replays again |
+//! | 2. The journal is removed | recovers the logs |
+
+use std::io::{self, IoSlice};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use ottla_base::{error, info};
+
+use super::frame::Append;
+use super::scan::{Damage, ForeignFile, StoredFile, scan};
+use super::segment_replay::{read_readable, runs};
+use super::{MARKER, file_path, generations, parse_marker};
+use crate::directory::LogDirectory;
+use crate::directory::batch_sync::sync_batch;
+use crate::directory::error::{DirectoryError, io_error};
+use crate::directory::name::{LogState, TopicPartition};
+use crate::directory::reserve::ReserveUse;
+use crate::directory::startup::Copies;
+use crate::env::disk::{Disk, File, Open};
+use crate::env::erased::disk::{DynDisk, DynFile};
+use crate::log::atomic_write;
+use crate::log::flush_batch::FlushBatch;
+use crate::log::parallel::try_each;
+use crate::log::partition_metadata::{self, PARTITION_METADATA_FILE};
+use crate::log::segment::{FileKind, parse_name, segment_path};
+use crate::protocol::records::batch::BatchHeader;
+use crate::types::bound::Bound;
+use crate::types::{Offset, TopicId};
+
+/// No frame ends beyond this position.
+const FILE_BYTES_MAX: usize =
+    Bound::JournalFileBytes.in_production() + 2 * Bound::JournalFrameBytes.in_production();
+
+const NO_OFFSETS: Range<Offset> = Offset(0)..Offset(0);
+
+struct Replay<'a> {
+    directory: &'a LogDirectory,
+    disk: &'a DynDisk,
+    /// A later process has used the segments, so nothing is written to them.
+    is_stale: bool,
+    /// Without the marker, the operator accepts the loss of what cannot be read.
+    is_marked: bool,
+}
+
+/// What has become of a segment that the journal names.
+enum Target {
+    /// Batches with these offsets may be written to it.
+    Found(Range<Offset>),
+    /// Retention has deleted it, which is the only change that needs no void.
+    Expired,
+    /// The segment or its log is gone, or the name belongs to another topic.
+    Missing,
+}
+
+pub async fn replay(directory: &LogDirectory, copies: Copies) -> Result<(), DirectoryError> {
+    let disk = directory.files.disk();
+    let path = directory.files.path();
+    let marker = path.join(MARKER);
+    let is_marked = disk.exists(&marker).map_err(io_error("look at", &marker))?;
+    let generations = generations(disk, path).map_err(io_error("list", path))?;
+    if !is_marked && generations.is_empty() {
+        return Ok(());
+    }
+
+    let files = read_files(disk, path, &generations, is_marked).await?;
+    let marker_text = atomic_write::read(disk, &marker).await.ok().flatten();
+    let expected = marker_text.as_deref().and_then(parse_marker).unwrap_or(0..u64::MAX);
+    let contents =
+        scan(&files, directory.files.id(), expected).map_err(|file| foreign(path, file))?;
+
+    // Without the marker, the journal was being created or removed, or the operator accepts a loss.
+    if let Some(damage) = contents.damage.filter(|_| is_marked) {
+        report(path, damage, copies)?;
+    }
+
+    // A clean shutdown of ours leaves no journal, so Kafka or an earlier release has made this one.
+    let is_stale = directory.files.has_clean_shutdown()?
+        || matches!(contents.damage, Some(Damage::Outdated { .. }));
+    let mut replay = Replay { directory, disk, is_stale, is_marked };
+    let mut segments: Vec<&[Append<'_>]> = Vec::new();
+    for appends in contents.appends.values() {
+        segments.extend(appends.chunk_by(|first, second| first.segment == second.segment));
+    }
+
+    // Such a program has also served the other logs without these records. A part of them could
+    // reopen a transaction that its coordinator has forgotten. A lost void would look the same.
+    if contents.damage.is_none() {
+        let met = try_each(&segments, |appends| replay.meets_other_records(appends)).await?;
+        replay.is_stale |= met.contains(&true);
+    }
+    let written = try_each(&segments, |appends| replay.segment(appends)).await?;
+
+    let mut batch = FlushBatch::default();
+    written.into_iter().flatten().for_each(|file| batch.add_file(file));
+    sync_batch(disk, path, &batch).await.map_err(io_error("sync the segments in", path))?;
+
+    super::remove(disk, path, &generations)
+        .await
+        .map_err(io_error("remove the journal of", path))?;
+    info!(directory = %path.display(), segments = segments.len(), "journal replayed");
+    Ok(())
+}
+
+async fn read_files(
+    disk: &DynDisk,
+    directory: &Path,
+    generations: &[u64],
+    is_marked: bool,
+) -> Result<Vec<StoredFile>, DirectoryError> {
+    if generations.len() > 2 {
+        let why = "there are more than two files journal-*. Move those away that were copied here";
+        return Err(refusal(directory, why));
+    }
+
+    let mut files = Vec::new();
+    for &generation in generations {
+        let path = file_path(directory, generation);
+        let file = disk.open(&path, Open::Existing).map_err(io_error("open", &path))?;
+        let read =
+            read_readable(&file, 0, FILE_BYTES_MAX).await.map_err(io_error("read", &path))?;
+        if let Some(error) = read.error.filter(|_| is_marked) {
+            return Err(io_error("read", &path)(unreadable(directory, &error)));
+        }
+        files.push(StoredFile { generation, bytes: read.bytes });
+    }
+    Ok(files)
+}
+
+/// The error may pass, so the journal stays.
+fn unreadable(directory: &Path, error: &io::Error) -> io::Error {
+    let marker = directory.join(MARKER);
+    io::Error::other(format!(
+        "{error}. Check the disk, or remove {} to start with the records that can be read",
+        marker.display()
+    ))
+}
+
+fn refusal(directory: &Path, why: &str) -> DirectoryError {
+    io_error("replay the journal of", directory)(io::Error::other(why))
+}
+
+fn foreign(path: &Path, ForeignFile { generation, directory }: ForeignFile) -> DirectoryError {
+    let file = file_path(path, generation);
+    let why = format!(
+        "{} belongs to directory.id={directory}. Move it to that log directory, and put this \
+         directory's own journal back",
+        file.display()
+    );
+    refusal(path, &why)
+}
+
+/// In a cluster the start goes on: after a crash, each replica waits for a peer to confirm it.
+fn report(directory: &Path, damage: Damage, copies: Copies) -> Result<(), DirectoryError> {
+    if copies == Copies::OnlyHere {
+        let why = format!(
+            "{damage}, so acknowledged records may be lost. Nothing was changed. Put the journal \
+             back, or remove {} to start with the records that remain",
+            directory.join(MARKER).display()
+        );
+        return Err(refusal(directory, &why));
+    }
+
+    error!(directory = %directory.display(), %damage,
+        "the journal is incomplete: check the disk. The last records of any log in this directory \
+        may be lost, unless another replica has them");
+    Ok(())
+}
+
+impl Replay<'_> {
+    fn name_of(&self, append: &Append<'_>) -> Result<TopicPartition, DirectoryError> {
+        let name = append.name;
+        let parsed = TopicPartition::parse(name).filter(|_| !name.contains('/'));
+        parsed.ok_or_else(|| {
+            refusal(self.directory.files.path(), &format!("it names the log {name:?}"))
+        })
+    }
+
+    fn path_of(&self, name: &TopicPartition, segment: Offset) -> PathBuf {
+        segment_path(&self.directory.files.log_path(name), segment, FileKind::Log)
+    }
+
+    /// Whether another program has written where these appends to one segment belong.
+    async fn meets_other_records(&self, appends: &[Append<'_>]) -> Result<bool, DirectoryError> {
+        let path = self.path_of(&self.name_of(&appends[0])?, appends[0].segment);
+        let file = match self.disk.open(&path, Open::Existing) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+            opened => opened.map_err(io_error("open", &path))?,
+        };
+
+        for run in runs(appends) {
+            let placed = run.place(&file, &NO_OFFSETS).await;
+            if placed.map_err(io_error("read", &path))?.meets_other_records {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Replays the appends to one segment. Returns its file, which the caller syncs.
+    async fn segment(&self, appends: &[Append<'_>]) -> Result<Option<DynFile>, DirectoryError> {
+        let name = self.name_of(&appends[0])?;
+        let path = self.path_of(&name, appends[0].segment);
+
+        let reserve = self.directory.flusher.reserve();
+        loop {
+            match self.write_segment(&name, &path, appends).await {
+                Err(error) if reserve.release_if_full(&error, ReserveUse::Shutdown) => {}
+                done => return done.map_err(io_error("replay the journal into", &path)),
+            }
+        }
+    }
+
+    async fn write_segment(
+        &self,
+        name: &TopicPartition,
+        path: &Path,
+        appends: &[Append<'_>],
+    ) -> io::Result<Option<DynFile>> {
+        let Append { log: (topic, _), segment, .. } = appends[0];
+        let mut unplaced = Vec::new();
+        let file = match self.find(name, topic, segment).await? {
+            Target::Expired => None,
+            Target::Missing => {
+                appends.iter().for_each(|append| unplaced.extend_from_slice(append.batches));
+                None
+            }
+            Target::Found(writable) => {
+                let file = self.disk.open(path, Open::Existing)?;
+                for run in runs(appends) {
+                    let placement = run.place(&file, &writable).await?;
+                    if let Some(error) = placement.read_error.as_ref().filter(|_| self.is_marked) {
+                        return Err(unreadable(self.directory.files.path(), error));
+                    }
+
+                    run.write(&file, &placement)?;
+                    unplaced.extend(placement.unplaced);
+                }
+                Some(file)
+            }
+        };
+
+        if !unplaced.is_empty() {
+            self.keep(name, &unplaced).await?;
+        }
+        Ok(file)
+    }
+
+    async fn find(
+        &self,
+        name: &TopicPartition,
+        topic: TopicId,
+        base: Offset,
+    ) -> io::Result<Target> {
+        let dir = self.directory.files.log_path(name);
+        let entries = match self.disk.list(&dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Target::Missing),
+            listed => listed?,
+        };
+        if self.topic_in(&dir).await.is_some_and(|found| found != topic) {
+            return Ok(Target::Missing);
+        }
+
+        let files = entries.iter().filter_map(|entry| parse_name(&entry.name));
+        let bases: Vec<Offset> =
+            files.filter(|(_, kind)| *kind == FileKind::Log).map(|(base, _)| base).collect();
+        let at = match bases.binary_search(&base) {
+            Ok(at) => at,
+            Err(0) if !bases.is_empty() => return Ok(Target::Expired),
+            Err(_) => return Ok(Target::Missing),
+        };
+
+        // Batches below the recovery point were synced in place, and may have been compacted since.
+        let start = self.directory.startup_offsets(name).unwrap_or_default().recovery_point;
+        let end = bases.get(at + 1).copied().unwrap_or(Offset(i64::MAX));
+        Ok(Target::Found(if self.is_stale { NO_OFFSETS } else { start..end }))
+    }
+
+    /// `None` if the file is damaged, which the recovery of the log deals with.
+    async fn topic_in(&self, dir: &Path) -> Option<TopicId> {
+        let text =
+            atomic_write::read(self.disk, &dir.join(PARTITION_METADATA_FILE)).await.ok()??;
+        partition_metadata::parse(str::from_utf8(&text).ok()?)
+    }
+
+    /// The journal may have the last copy of these batches.
+    async fn keep(&self, name: &TopicPartition, batches: &[u8]) -> io::Result<()> {
+        let from = BatchHeader::parse(batches).map_err(io::Error::other)?.base_offset();
+        let stray = self.directory.files.new_path(name, LogState::Stray);
+        self.disk.create_dir_all(&stray)?;
+
+        let created = self.disk.open(&segment_path(&stray, from, FileKind::Log), Open::New);
+        let written =
+            created.and_then(|file| file.write_at(0, &[IoSlice::new(batches)]).map(|()| file));
+        // Each retry on a full disk would otherwise leave a part.
+        let file = written.inspect_err(|_| _ = self.disk.remove_dir_all(&stray))?;
+
+        file.sync().await?;
+        self.disk.sync_dir(&stray).await?;
+        self.directory.files.sync_names().await?;
+
+        error!(log = %name, %from, kept_in = %stray.display(),
+            "records of the journal do not fit their log, because a file is damaged or another \
+            program has changed the log; a copy is kept");
+        Ok(())
+    }
+}
