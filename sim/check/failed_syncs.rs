@@ -11,6 +11,7 @@ use ottla::types::TopicId;
 
 use super::Invariant::FailedSyncNeverDurable;
 use super::Violation;
+use crate::disk::damage::FileKind;
 use crate::world::World;
 
 #[derive(Default)]
@@ -43,10 +44,14 @@ impl FailedSyncChecker {
     }
 }
 
-/// A file of records in `dir` whose sync failed.
+/// A file of records in `dir`, or of its journal, whose sync failed.
 fn failed_segment<'a>(failed: &'a BTreeSet<PathBuf>, dir: &Path) -> Option<&'a PathBuf> {
     let holds_records = |file: &Path| file.extension().is_some_and(|kind| kind == "log");
-    failed.iter().find(|file| file.parent() == Some(dir) && holds_records(file))
+    let is_journal = |file: &Path| FileKind::of(file) == Some(FileKind::Journal);
+    failed.iter().find(|file| {
+        (file.parent() == Some(dir) && holds_records(file))
+            || (file.parent() == dir.parent() && is_journal(file))
+    })
 }
 
 #[cfg(test)]

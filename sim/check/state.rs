@@ -54,6 +54,7 @@ mod fetches;
 mod files;
 pub mod image;
 mod indexes;
+mod journal;
 mod leaks;
 mod metadata;
 mod milestones;
@@ -287,6 +288,15 @@ impl StateChecker {
 
     pub fn controller_elections(&self) -> usize {
         self.state.lock().unwrap().quorum.elections()
+    }
+
+    /// Whether each batch of the log with this name was found in a durable segment or journal.
+    pub fn is_durable(&self, node: usize, name: &str) -> bool {
+        let state = self.state.lock().unwrap();
+        state.logs.iter().any(|(log, known)| {
+            let Replica { dir, durable_end, end, .. } = &known.replica;
+            log.node == node && dir.ends_with(name) && durable_end == end
+        })
     }
 
     /// Partition 0 of the topic is on the disk of the node up to here.

@@ -47,6 +47,8 @@ impl Plan {
             let values = match bound {
                 // These count a few records.
                 Bound::CoordinatorBatchBytes | Bound::InlineCopyBytes => [1, 100, 1000],
+                // Each flush takes a block of 4 KiB.
+                Bound::JournalFileBytes => [1, 40_000, 400_000],
                 _ if bound.in_production() > ITEMS_MAX => [200, 1000, 5000],
                 _ => [1, 2, 3],
             };

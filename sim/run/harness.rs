@@ -174,6 +174,10 @@ impl Harness for SimHarness {
     }
 
     fn is_synced(&self, log: &str) -> bool {
+        if self.checker.is_durable(0, log) {
+            return true;
+        }
+
         self.world.disk(0).with_volume(|volume| {
             let is_same = |path: &PathBuf| {
                 let files = [View::Cache, View::Disk].map(|view| view.file(volume, path));

@@ -9,6 +9,7 @@ use ottla::types::{LeaderEpoch, Offset};
 
 use super::cleaning::CleanedSegment;
 use super::image::{self, Batch, View, segment_path, segments};
+use super::journal::JournalCursor;
 use super::{Log, Verdict, broken};
 use crate::check::Invariant::{
     DurableBeforeAck, EpochsNeverFall, OffsetsContiguous, RecoveryKeepsDurable,
@@ -25,6 +26,7 @@ pub struct Batches {
     list: VecDeque<Batch>,
     /// How many of `list`, from the first on, were found on the disk.
     durable: usize,
+    journal: JournalCursor,
     /// How many of `list` were there at the last restart: they are looked at again in the end.
     compared: usize,
     /// What compaction removed or changed, as it was appended, by first offset.
@@ -191,7 +193,10 @@ impl Batches {
         end: Offset,
     ) -> Verdict {
         while let Some(batch) = self.list.get(self.durable).filter(|batch| batch.base < end) {
-            if batch.end > start && !batch.is_in(volume, View::Disk, dir) {
+            if batch.end > start
+                && !batch.is_in(volume, View::Disk, dir)
+                && !self.journal.finds(volume, dir, batch)
+            {
                 let Batch { base, segment, position, .. } = batch;
                 let evidence = format!(
                     "{log} says that it is durable below {end}; the disk does not hold the batch \

@@ -127,9 +127,13 @@ impl Batch {
         let path = segment_path(dir, self.segment);
         let Some(image) = view.file(volume, &path) else { return false };
         let mut bytes = BytesMut::new();
-        let len = image.read(self.position, self.size as usize, &mut bytes);
-        len as u64 == self.size
-            && hash(&bytes) == self.hash
+        image.read(self.position, self.size as usize, &mut bytes);
+        self.has_bytes(&bytes)
+    }
+
+    pub fn has_bytes(&self, bytes: &[u8]) -> bool {
+        bytes.len() as u64 == self.size
+            && hash(bytes) == self.hash
             && bytes[EPOCH] == self.epoch.0.to_be_bytes()
     }
 }

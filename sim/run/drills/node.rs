@@ -12,6 +12,7 @@ use tokio::io::AsyncWriteExt;
 use super::{
     Drills, Outcome, PROMPT_MS, RETENTION_PASS_MS, SMALL_SEGMENTS, expect, expect_code, text,
 };
+use crate::disk::damage::FileKind;
 use crate::disk::files_below;
 use crate::net::address_of;
 use crate::plan::{DATA_DIR, SECOND_DIR};
@@ -75,6 +76,18 @@ impl Drills {
             false => self.stop(0),
         }
         within!(self, 10_000, !self.world.is_running(0));
+
+        // The start would get room from the journal, whose records are synced in place by now.
+        if self.prng.happens(0.7) {
+            for path in disk.with_volume(|volume| files_below(volume, Path::new("/"))) {
+                if matches!(FileKind::of(&path), Some(FileKind::Journal | FileKind::JournalMarker))
+                {
+                    disk.remove_file(&path);
+                }
+            }
+            disk.sync_everything();
+        }
+
         disk.limit_space(0, spare_files);
         self.world.start(0);
         within!(self, 20_000, self.offset(0, LATEST).await == Some(Offset(8)));

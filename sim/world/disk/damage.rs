@@ -60,6 +60,8 @@ file_kinds! {
     QuorumState "quorum-state",
     ProducerCopy "partition.producers",
     GapEnds "gap-end-offset-checkpoint",
+    Journal "journal-*",
+    JournalMarker "unsynced-segments",
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
