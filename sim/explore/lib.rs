@@ -73,6 +73,7 @@ macro_rules! scope {
 mod coordinator;
 mod elections;
 mod groups;
+mod journal;
 mod log;
 mod network;
 mod queue;
@@ -102,6 +103,9 @@ pub struct Arguments {
     /// Only the walks of one real log on the simulated disk
     #[arg(long, requires = "walks")]
     log: bool,
+    /// Only the walks of one real log with the flusher and the journal of its directory
+    #[arg(long, requires = "walks")]
+    journal: bool,
     /// Only this scope of the quorum, such as `epochs=2,timeouts=3,writes=1`
     #[arg(long)]
     quorum: Option<quorum::Scope>,

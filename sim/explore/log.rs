@@ -38,17 +38,30 @@ const REMOVES_INDEXES: f64 = 0.05;
 /// A violation is printed with so many of the last steps.
 const PRINTED_STEPS_MAX: usize = 60;
 
-/// One walk for each seed, until the first violation.
+/// What happened in one walk on the simulated disk.
+pub(super) struct Walked {
+    pub outcome: Result<(), String>,
+    pub steps: Vec<String>,
+    pub counts: BTreeMap<&'static str, usize>,
+}
+
 pub fn walk_all(seeds: Range<u64>) -> Walks {
-    let mut walks = Walks::default();
-    for seed in seeds {
+    until_violation(seeds, |seed| {
         let shared = Shared(Arc::new(Mutex::new(Memory::draw(seed))));
         let outcome = without_panic(|| World::run(seed, |world| walk(world, seed, shared.clone())));
 
         let Memory { steps, counts, .. } = &mut *shared.lock();
+        Walked { outcome, steps: std::mem::take(steps), counts: std::mem::take(counts) }
+    })
+}
+
+/// One walk for each seed, until the first violation.
+pub(super) fn until_violation(seeds: Range<u64>, walk: fn(u64) -> Walked) -> Walks {
+    let mut walks = Walks::default();
+    for Walked { outcome, mut steps, counts } in seeds.map(walk) {
         walks.count += 1;
         walks.steps += steps.len();
-        keep_largest(&mut walks.counts_max, counts);
+        keep_largest(&mut walks.counts_max, &counts);
 
         if let Err(why) = outcome {
             let path = steps.split_off(steps.len().saturating_sub(PRINTED_STEPS_MAX));
@@ -78,11 +91,7 @@ async fn walk(world: World, seed: u64, shared: Shared) -> Result<(), String> {
         world.sleep(prng.log_duration(LIFETIME)).await;
         world.exits(node).pop().transpose()?;
 
-        let how = match prng.index(3) {
-            0 => Kill::Process,
-            1 => Kill::Power(SurvivingWrites::Scattered),
-            _ => Kill::Power(*prng.pick(&SurvivingWrites::ALL)),
-        };
+        let how = draw_kill(prng);
         world.kill(node, how);
         shared.lock().steps.push(format!("kill: {how:?}"));
 
@@ -95,6 +104,14 @@ async fn walk(world: World, seed: u64, shared: Shared) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+pub(super) fn draw_kill(prng: &mut Prng) -> Kill {
+    match prng.index(3) {
+        0 => Kill::Process,
+        1 => Kill::Power(SurvivingWrites::Scattered),
+        _ => Kill::Power(*prng.pick(&SurvivingWrites::ALL)),
+    }
 }
 
 /// Kafka's operators do that to have the indexes rebuilt.

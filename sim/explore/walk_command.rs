@@ -80,6 +80,11 @@ fn tasks(arguments: &Arguments) -> Vec<Task> {
         is_chosen: arguments.log,
         walk: Box::new(super::log::walk_all),
     });
+    tasks.push(Task {
+        name: "--journal".to_owned(),
+        is_chosen: arguments.journal,
+        walk: Box::new(super::journal::walk_all),
+    });
 
     if tasks.iter().any(|task| task.is_chosen) {
         tasks.retain(|task| task.is_chosen);
