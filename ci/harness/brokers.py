@@ -166,7 +166,7 @@ class Kafka(Broker):
             **self.settings,
         }
         self.properties.write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
-        if not self.data.exists():
+        if not any(self.data.glob("*")):
             self.format()
 
     def format(self):

@@ -50,15 +50,24 @@ class TwoDisks(Cluster):
         return time.monotonic() - began
 
     def fault(self, node: int, name: str, everywhere: bool = False) -> contextlib.AbstractContextManager[None]:
-        """Strikes the segment of `sick`, or all files of the node."""
+        """Strikes the segment of `sick` and its journal, or all files of the node."""
         [segment] = self.nodes[node].directory.glob("second/sick-0/*.log")
-        return injected(self.nodes[node].process.pid, *FAULTS[name], None if everywhere else segment)
+        return injected(self.nodes[node].process.pid, *FAULTS[name], None if everywhere else segment, *journal_of(segment))
+
+
+def journal_of(segment: Path) -> list[Path]:
+    """The files that make small appends to this segment durable. Each generation has another name, so the next ones are included."""
+    directory = segment.parents[1]
+    wait_until((directory / "unsynced-segments").exists)
+
+    oldest = min(int(path.name.removeprefix("journal-")) for path in directory.glob("journal-*"))
+    return [directory / f"journal-{generation:020}" for generation in range(oldest, oldest + 30)]
 
 
 @contextlib.contextmanager
-def injected(pid: int, calls: str, action: str, file: Path | None) -> Iterator[None]:
-    """Strikes these calls of a process: those on one file, or all."""
-    only = ["-P", str(file)] if file else []
+def injected(pid: int, calls: str, action: str, file: Path | None, *more: Path) -> Iterator[None]:
+    """Strikes these calls of a process: those on the files, or all if `file` is None."""
+    only = [f"--trace-path={path}" for path in (file, *more)] if file else []
     options = ["-e", f"trace={calls}", "-e", f"inject={calls}:{action}", *only]
     tracer = subprocess.Popen(["strace", "-f", "-qq", "-o", "/dev/null", "-p", str(pid), *options])
     try:

@@ -26,7 +26,7 @@ from commands import flags, get, http_url, ottla
 from confluent_kafka import Consumer
 from metrics_page import TlsNode
 from prometheus_server import MONITORING, Prometheus
-from sick_disks import SYNCS, injected
+from sick_disks import SYNCS, injected, journal_of
 
 RULES = (MONITORING / "alerts.yml").read_text()
 STEPS = (brokers.ROOT / "docs/alerts.md").read_text()
@@ -171,11 +171,11 @@ def test_a_disk_is_slow_and_then_fails(node, watch):
     [segment] = node.directory.glob(f"*/orders-0/{FIRST_SEGMENT}")
     alerts = watch([node], "OfflineLogDirectory")
 
-    with injected(node.process.pid, SYNCS, "delay_enter=3s", segment):
+    with injected(node.process.pid, SYNCS, "delay_enter=3s", segment, *journal_of(segment)):
         ottla(node, "produce", "orders", stdin="b\n")
     alerts.fire("SlowDisk")
 
-    with injected(node.process.pid, SYNCS, "error=EIO", segment):
+    with injected(node.process.pid, SYNCS, "error=EIO", segment, *journal_of(segment)):
         wait_until(lambda: ottla(node, "produce", "orders", "--timeout", "2s", stdin="c\n", code=None) and "directory offline" in node.log.read_text())
     alerts.fire("OfflineLogDirectory")
 

@@ -4,6 +4,7 @@ import contextlib
 import itertools
 import os
 import random
+import subprocess
 import threading
 import time
 from collections import Counter
@@ -19,7 +20,9 @@ from verdicts import check_alive
 
 pytestmark = pytest.mark.skipif(not power_cuts.are_possible(), reason="needs root and loop devices")
 
+CUTS = int(os.environ.get("POWER_CUTS", "9"))
 PARTITIONS = (0, 1)
+MANY_PARTITIONS = range(100)
 GROUP, TRANSACTION = 0, 1
 TRANSACTIONAL = 0x10
 # Rolls, compaction, checkpoints and snapshots are frequent, so that cuts meet them.
@@ -58,6 +61,7 @@ class Workload:
     """Takes numbered steps, and retries none. A step that returns was acknowledged; any other may or may not have happened."""
 
     pause_seconds = 0.01
+    partitions = PARTITIONS
 
     def __init__(self, cluster):
         self.cluster = cluster
@@ -94,10 +98,10 @@ class Workload:
         options = {"enable.partition.eof": True, "enable.auto.commit": False, "check.crcs": True, "fetch.wait.max.ms": 10}
         options |= {"isolation.level": "read_committed", "log_level": 0}
         numbers = []
-        unfinished = set(PARTITIONS)
+        unfinished = set(self.partitions)
 
         with contextlib.closing(Consumer({"bootstrap.servers": self.cluster.address, "group.id": "reader", **options})) as reader:
-            reader.assign([TopicPartition(self.name, partition, OFFSET_BEGINNING) for partition in PARTITIONS])
+            reader.assign([TopicPartition(self.name, partition, OFFSET_BEGINNING) for partition in self.partitions])
             while unfinished:
                 record = reader.poll(60)
                 assert record is not None, f"{self.name} cannot be read to its end"
@@ -116,6 +120,44 @@ class Records(Workload):
     def wrong_steps(self):
         copies = Counter(self.read())
         return [number for number in self.acknowledged if copies[number] != 1]
+
+
+class Keyed(Workload):
+    """Each step writes a small record to 100 partitions. Their segments do not roll, so only the journal is synced."""
+
+    partitions = MANY_PARTITIONS
+
+    def step(self, number):
+        led = leaders(self.cluster.nodes[1], self.name)
+        batch = batches.batch([str(number).encode()], timestamp=int(time.time() * 1000))
+        if len(led) < len(self.partitions) or -1 in led.values():
+            raise RefusedError("no leader")
+
+        for leader in set(led.values()):
+            data = [{"index": partition, "records": batch} for partition in led if led[partition] == leader]
+            body = {"acks": -1, "timeout_ms": 10_000, "topic_data": [{"name": self.name, "partition_data": data}]}
+            for result in ask(self.cluster.nodes[leader], "Produce", 9, body)["responses"][0]["partition_responses"]:
+                accepted(result)
+
+    def wrong_steps(self):
+        copies = Counter(self.read())
+        return [number for number in self.acknowledged if copies[number] != len(self.partitions)]
+
+
+class Elections(Workload):
+    """Moves the leaders of ten partitions of `Keyed`. A former leader then truncates what its successor had not fetched."""
+
+    pause_seconds = 0.1
+
+    def step(self, number):
+        nodes = list(self.cluster.nodes)
+        first = number % len(nodes)
+        moves = [{"partition_index": index, "replicas": nodes[first:] + nodes[:first]} for index in range(10)]
+        ask(self.cluster.nodes[1], "AlterPartitionReassignments", 0, {"topics": [{"name": "keyed", "partitions": moves}]})
+        ask(self.cluster.nodes[1], "ElectLeaders", 2, {"topic_partitions": [{"topic": "keyed", "partitions": list(range(10))}]})
+
+    def wrong_steps(self):
+        return []
 
 
 class Updates(Workload):
@@ -189,9 +231,9 @@ class Topics(Workload):
         return [number for number in self.acknowledged if f"topic-{number}" not in known]
 
 
-def create(cluster, name, policy="delete"):
-    layout = {"num_partitions": len(PARTITIONS), "replication_factor": len(cluster.nodes)}
-    topic = {"name": name, **layout, "configs": [{"name": "cleanup.policy", "value": policy}]}
+def create(cluster, name, options=None, partitions=PARTITIONS):
+    layout = {"num_partitions": len(partitions), "replication_factor": len(cluster.nodes)}
+    topic = {"name": name, **layout, "configs": [{"name": key, "value": value} for key, value in (options or {}).items()]}
     accepted(ask(cluster.nodes[1], "CreateTopics", 5, {"topics": [topic]})["topics"][0])
 
 
@@ -224,20 +266,24 @@ def cut_under_load(cluster, workloads):
 def wait_for_high_watermarks(cluster):
     """A new leader may hide committed records from a reader until its followers have fetched. Until then it lists no end."""
 
-    def list_end(topic, partition):
-        leader = cluster.nodes.get(leaders(cluster.nodes[1], topic)[partition], cluster.nodes[1])
-        asked = [{"name": topic, "partitions": [{"partition_index": partition, "timestamp": -1}]}]
-        accepted(ask(leader, "ListOffsets", 5, {"replica_id": -1, "topics": asked})["topics"][0]["partitions"][0])
+    def list_ends(topic):
+        led = leaders(cluster.nodes[1], topic)
+        for leader in set(led.values()):
+            partitions = [{"partition_index": index, "timestamp": -1} for index in led if led[index] == leader]
+            asked = {"replica_id": -1, "topics": [{"name": topic, "partitions": partitions}]}
+            for result in ask(cluster.nodes.get(leader, cluster.nodes[1]), "ListOffsets", 5, asked)["topics"][0]["partitions"]:
+                accepted(result)
 
-    for topic, partition in itertools.product(("records", "updates", "transactions"), PARTITIONS):
-        retried(list_end, topic, partition)
+    for topic in ("records", "updates", "transactions", "keyed"):
+        retried(list_ends, topic)
 
 
 def wrong_steps_after_cuts(cluster, cuts):
     """Ends at the first cut that has done harm, and returns the wrong steps of each workload."""
     for topic, policy in [("records", "delete"), ("updates", "compact"), ("transactions", "delete")]:
-        retried(create, cluster, topic, policy)
-    workloads = [kind(cluster) for kind in (Records, Updates, Transactions, Commits, Topics)]
+        retried(create, cluster, topic, {"cleanup.policy": policy})
+    retried(create, cluster, "keyed", {"segment.ms": "3600000"}, MANY_PARTITIONS)
+    workloads = [kind(cluster) for kind in (Records, Keyed, Elections, Updates, Transactions, Commits, Topics)]
 
     for _ in range(cuts):
         cut_under_load(cluster, workloads)
@@ -247,16 +293,41 @@ def wrong_steps_after_cuts(cluster, cuts):
 
     check_alive(cluster)
     print(f"{cuts} cuts kept", ", ".join(f"{len(workload.acknowledged)} {workload.name}" for workload in workloads))
+    logs = "".join(node.log.read_text() for node in cluster.nodes.values())
+    print(logs.count("journal replayed"), "replays,", logs.count("log truncated where it diverged"), "truncations")
+    assert "journal replayed" in logs
+    assert "do not fit their log" not in logs and "journal is incomplete" not in logs
     return {}
 
 
 @pytest.mark.parametrize(
     ("file_system", "nodes", "cuts"),
-    [("ext4", 3, 2), ("xfs", 1, 2), ("ext4", 1, 9), ("ext4", 3, 9), ("xfs", 1, 9), ("xfs", 3, 9)],
+    [("ext4", 3, 2), ("xfs", 1, 2), ("ext4", 1, CUTS), ("ext4", 3, CUTS), ("xfs", 1, CUTS), ("xfs", 3, CUTS)],
 )
 def test_power_cuts_lose_nothing_that_was_acknowledged(file_system, nodes, cuts):
     with power_cuts.started(file_system, nodes, options_for(nodes)) as cluster:
         assert wrong_steps_after_cuts(cluster, cuts) == {}
+
+
+def test_the_commands_for_segments_warn_of_the_journal_of_a_crashed_node():
+    with power_cuts.started("ext4", 1, {}) as cluster:
+        [node] = cluster.nodes.values()
+        data = cluster.volumes[0].root / "data"
+
+        def warning():
+            return subprocess.run([node.binary, "log", "verify", data], capture_output=True, text=True, check=True).stderr
+
+        retried(create, cluster, "records")
+        retried(Records(cluster).step, 0)
+        wait_until((data / "unsynced-segments").exists)
+        assert warning() == ""
+
+        node.kill()
+        assert "may be only in its journal" in warning()
+
+        cluster.start()
+        node.stop()
+        assert warning() == ""
 
 
 def test_without_fsync_the_same_cuts_do_harm():

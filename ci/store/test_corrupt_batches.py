@@ -18,6 +18,13 @@ def log_bytes(node):
     return directory["topics"][0]["partitions"][0]["partition_size"]
 
 
+def kill_and_remove_journal(node):
+    """A replay would repair the damage that follows. Large batches have no copy in the journal."""
+    node.kill()
+    for path in [node.data / "unsynced-segments", *node.data.glob("journal-*")]:
+        path.unlink(missing_ok=True)
+
+
 def has_checkpointed(node, high_watermark):
     checkpoint = node.data / "replication-offset-checkpoint"
     return checkpoint.exists() and f"\nt 0 {high_watermark}\n" in checkpoint.read_text()
@@ -124,7 +131,7 @@ def test_a_crash_of_three_replicas_with_new_corrupt_batches_costs_no_record(new)
 
     wait_for_each(cluster.nodes.values(), lambda node: has_checkpointed(node, 8))
     for node in cluster.nodes.values():
-        node.kill()
+        kill_and_remove_journal(node)
 
     # A corrupt length or magic byte keeps its log from opening.
     places = zip(cluster.nodes.values(), (1, 3, 5), (FIELDS[1], FIELDS[3], FIELDS[4]), strict=True)
@@ -144,7 +151,7 @@ def test_a_start_names_committed_records_that_the_end_of_a_log_has_lost(new):
     for value in ("kept", "lost"):
         ottla(node, "produce", "t", stdin=value)
     wait_until(lambda: has_checkpointed(node, 2))
-    node.kill()
+    kill_and_remove_journal(node)
 
     stored_batches(node, "t-0")[1].corrupt(FIELDS[-1])
     assert consumed(node.start(), "t") == "kept\n"
