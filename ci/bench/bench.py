@@ -4,6 +4,7 @@ Prints medians, spreads and ratios; with --write they replace the scenarios in d
 """
 
 import argparse
+import contextlib
 import resource
 import shlex
 import string
@@ -17,8 +18,11 @@ import chart
 import coordinators
 import generator
 import go_programs
+import keyed
 import latency
+import limited_disk
 import machine
+import publishing
 import queues
 import report
 import scenarios
@@ -27,16 +31,13 @@ from brokers import ROOT
 from contestants import contestants
 
 SCENARIOS = sorted(
-    scenarios.SCENARIOS + latency.SCENARIOS + coordinators.SCENARIOS + queues.SCENARIOS + three_nodes.SCENARIOS,
+    scenarios.SCENARIOS + latency.SCENARIOS + coordinators.SCENARIOS + queues.SCENARIOS + three_nodes.SCENARIOS + keyed.SCENARIOS,
     key=lambda scenario: int(scenario.number.rstrip(string.ascii_lowercase)),
 )
-# What --headline runs, in this order. The last two are long, and are measured once.
-HEADLINE = ["7", "1", "2", "20", "23", "5", "5a", "5b", "5c", "3", "4", "15", "21", "13"]
-HEADLINE_ONCE = ["21", "13"]
-# Kafka needs minutes for its restarts.
-HEADLINE_OTTLA_ALONE = ["21"]
-HEADLINE_WITH_RELAXED = ["5", "5a", "5b", "5c"]
-CHARTED = "5c"
+# What --headline runs, in this order.
+HEADLINE = ["7", "1", "20", "5", "30", "30a", "30b", "30c", "31"]
+HEADLINE_WITH_RELAXED = ["5"]
+CHARTED = "30"
 CHART = "latency.svg"
 
 
@@ -46,7 +47,7 @@ def arguments():
         "scenarios", nargs="*", help=f"{', '.join(f'{s.number} ({s.title})' for s in SCENARIOS)}; default all"
     )
     parser.add_argument(
-        "--headline", action="store_true", help="the main scenarios, Ottla and Kafka as it ships: about 45 minutes"
+        "--headline", action="store_true", help="the main scenarios, Ottla and Kafka as it ships"
     )
     parser.add_argument(
         "--quick", action="store_true", help="a tenth of the load, one repetition: is it alive, not how fast is it"
@@ -72,11 +73,13 @@ def repeat(scenario, broker, scale, repetitions):
     warm_up(broker, scale)
     while is_kafka(broker) and time.monotonic() < warm_at:
         warm_up(broker, scale)
+    if scenario.is_series:
+        return scenario.run(broker, scale, repetitions)
     return [scenario.run(broker, scale) for _ in range(repetitions)]
 
 
 def is_kafka(broker):
-    return getattr(broker, "nodes", {1: broker})[1].kind == "kafka"
+    return scenarios.nodes_of(broker)[0].kind == "kafka"
 
 
 def measure(scenario, make, directory, scale, repetitions, force, cache):
@@ -85,18 +88,22 @@ def measure(scenario, make, directory, scale, repetitions, force, cache):
         if cache:
             cache.top_up()
         broker = make(tempfile.mkdtemp(dir=directory), scenario)
-        try:
+        with contextlib.ExitStack() as cleanup:
+            cleanup.callback(broker.discard)
+            for node in scenarios.nodes_of(broker) if scenario.has_limited_disk else []:
+                cleanup.enter_context(limited_disk.mounted_at(node.data))
+                cleanup.callback(lambda node: node.runs() and node.kill(), node)
+
             broker.start()
             share = machine.Share()
             own = children_cpu() + broker.cpu_seconds()
             repeated = repeat(scenario, broker, scale, repetitions)
             # A broker that was restarted is one of the children.
             others = share.of_others(children_cpu() + broker.cpu_seconds() - own)
-            if force or others <= machine.OTHERS_SHARE_MAX:
+            # The limited disk is made of other processes, so their share is only noted.
+            if force or scenario.has_limited_disk or others <= machine.OTHERS_SHARE_MAX:
                 return repeated, others
             print(f"    others used {others:.0%} of the machine: once more", flush=True)
-        finally:
-            broker.discard()
     raise RuntimeError("the machine does not stay quiet (--force measures all the same)")
 
 
@@ -114,6 +121,9 @@ def main():
     everyone = contestants(args.before)
     if only := args.only or (args.headline and "Ottla,Ottla relaxed,Kafka"):
         everyone = {label: everyone[label] for label in only.split(",")}
+    if args.write:
+        counts = [args.repetitions or (1 if args.quick else scenario.repetitions) for scenario in chosen]
+        publishing.check_run(is_forced=args.force or args.quick, commit=machine.commit(), repetitions=min(counts))
     # Before the first page is written, which makes the checkout dirty.
     facts = {"Command": f"`{shlex.join(['ci/bench/run', *sys.argv[1:]])}`", "Commit": machine.commit()} | machine.facts()
     facts["Disk"] = machine.disk(args.dir)
@@ -132,17 +142,15 @@ def main():
             section = f"## {scenario.number}. {scenario.title}\n\n{' '.join(notes)}\n"
             section += f"\n{report.table(results)}\n" if results else ""
             if scenario.number == CHARTED and results and args.write:
-                (ROOT / "docs" / CHART).write_text(chart.latency_against_load(results))
-                section += f"\n![Latency against load, as in the table]({CHART})\n"
+                section += f"\n![Latency against partitions, as in the table]({CHART})\n"
             print(f"\n{section}", flush=True)
             measured[scenario.number], sections[scenario.number] = results, section
-            if args.write:
-                write(facts, measured, sections)
     finally:
         if cache:
             cache.remove()
-    if failed:
-        sys.exit(f"failed: {', '.join(failed)}")
+    publishing.check_results(failed)
+    if args.write:
+        write(facts, measured, sections)
 
 
 def run(scenario, everyone, args, directory, scale, cache):
@@ -150,10 +158,7 @@ def run(scenario, everyone, args, directory, scale, cache):
     labels = [label for label in everyone if label not in scenario.without]
     if args.headline and scenario.number not in HEADLINE_WITH_RELAXED:
         labels = [label for label in labels if label != "Ottla relaxed"]
-    if args.headline and scenario.number in HEADLINE_OTTLA_ALONE:
-        labels = [label for label in labels if label.startswith("Ottla")]
-    once = args.quick or (args.headline and scenario.number in HEADLINE_ONCE)
-    repetitions = args.repetitions or (1 if once else scenario.repetitions)
+    repetitions = args.repetitions or (1 if args.quick else scenario.repetitions)
     # Of several processes the first one finds the machine's caches cold, and is thrown away.
     processes = 1 if scenario.prepare or repetitions == 1 else repetitions + 1
     seen, failures, others_max = {label: {} for label in labels}, [], 0
@@ -201,6 +206,8 @@ def write(facts, measured, sections):
     in_order = [sections[s.number] for s in SCENARIOS if s.number in sections]
     scenarios = report.document(facts, in_order)
     page.write_text(report.with_generated(page.read_text(), scenarios))
+    if CHARTED in measured:
+        (ROOT / "docs" / CHART).write_text(chart.latency_against_partitions(measured[CHARTED]))
     readme.write_text(report.with_headlines(readme.read_text(), measured))
 
 

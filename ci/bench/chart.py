@@ -1,9 +1,9 @@
-"""Latency against load as an SVG file, with both axes logarithmic."""
+"""Latency against partitions as an SVG file, with both axes logarithmic."""
 
 import math
 from statistics import median
 
-# By contestant and figure, as `latency.against_load` names it: the values of the repetitions.
+# By contestant and figure, as `keyed.against_partitions` names it: the values of the repetitions.
 Results = dict[str, dict[str, list[float]]]
 
 COLORS = {"Ottla": "#0b6bcb", "Ottla relaxed": "#2e9e6b", "Kafka": "#c2570c"}
@@ -19,19 +19,20 @@ def text(x: int, y: int, words: str, anchor: str, color: str = "#333") -> str:
     return f'<text x="{x}" y="{y}" text-anchor="{anchor}" fill="{color}">{words}</text>'
 
 
-def latency_against_load(results: Results) -> str:
+def latency_against_partitions(results: Results) -> str:
     lines: dict[tuple[str, str], dict[int, float]] = {}
     for label in filter(results.__contains__, COLORS):
         for figure, values in results[label].items():
-            rate, name = figure.split("/s: ")
-            lines.setdefault((label, name), {})[int(rate.replace(",", ""))] = median(values)
+            count, name = figure.split(": ")
+            if name in DASHES:
+                lines.setdefault((label, name), {})[int(count.replace(",", ""))] = median(values)
 
-    rates = sorted({rate for line in lines.values() for rate in line})
+    counts = sorted({count for line in lines.values() for count in line})
     times = [ms for line in lines.values() for ms in line.values()]
     decades = [10.0**power for power in range(math.floor(math.log10(min(times))), int(math.log10(max(times))) + 2)]
 
-    def x(rate: int) -> int:
-        return position(rate, rates[0], rates[-1], LEFT, RIGHT)
+    def x(count: int) -> int:
+        return position(count, counts[0], counts[-1], LEFT, RIGHT)
 
     def y(ms: float) -> int:
         return position(ms, decades[0], decades[-1], BOTTOM, TOP)
@@ -41,12 +42,12 @@ def latency_against_load(results: Results) -> str:
     for ms in decades:
         parts.append(f'<path d="M{LEFT} {y(ms)}H{RIGHT}" stroke="#ddd"/>')
         parts.append(text(LEFT - 6, y(ms) + 4, f"{ms:g} ms", "end"))
-    parts += [text(x(rate), BOTTOM + 18, f"{rate:,}", "middle") for rate in rates]
-    parts.append(text((LEFT + RIGHT) // 2, BOTTOM + 40, "Records of 100 B a second", "middle"))
+    parts += [text(x(count), BOTTOM + 18, f"{count:,}", "middle") for count in counts]
+    parts.append(text((LEFT + RIGHT) // 2, BOTTOM + 40, "Partitions", "middle"))
 
     for row, ((label, name), line) in enumerate(lines.items()):
         stroke = f'fill="none" stroke="{COLORS[label]}" stroke-width="2" stroke-dasharray="{DASHES[name]}"'
-        points = " ".join(f"{x(rate)},{y(ms)}" for rate, ms in line.items())
+        points = " ".join(f"{x(count)},{y(ms)}" for count, ms in line.items())
         legend_y = TOP + 20 * (row + 1)
         parts.append(f'<polyline points="{points}" {stroke}/>')
         parts.append(f'<path d="M{RIGHT + 25} {legend_y}h28" {stroke}/>')

@@ -15,12 +15,14 @@ import generator
 import three_nodes
 from brokers import TICKS_PER_SECOND
 from confluent_kafka import Consumer, Producer, TopicPartition
-from scenarios import WARMED, Measured, Scenario, create, one_partition
+from scenarios import WARMED, FellBehindError, Measured, Scenario, create, one_partition
 
 Figures = dict[str, float]
 
 RATE = 2000
-SECONDS = 60
+SECONDS = 20
+# A median above this is the length of a queue.
+P50_MS_MAX = 200
 LOADS = (500, 2000, 10_000, 40_000)
 SECONDS_PER_LOAD = 6
 # One record of 100 B in its batch.
@@ -77,8 +79,14 @@ def measure(broker: Any, rate: int, seconds: int) -> Figures:
     }
 
 
+def kept_up(figures: Figures) -> Figures:
+    if figures["p50 ms"] > P50_MS_MAX:
+        raise FellBehindError(f"the median latency is {figures['p50 ms']:.0f} ms")
+    return figures
+
+
 def steady(broker: Any, scale: float) -> Figures:
-    return measure(broker, RATE, max(2, int(SECONDS * scale)))
+    return kept_up(measure(broker, RATE, max(2, int(SECONDS * scale))))
 
 
 def briefly(broker: Any, scale: float) -> Figures:
@@ -143,20 +151,20 @@ def beside_backlog(broker: Any, scale: float) -> Figures:
 def against_load(broker: Any, scale: float) -> Figures:
     figures: Figures = {}
     for rate in LOADS:
-        measured = measure(broker, rate, max(1, int(SECONDS_PER_LOAD * scale)))
+        measured = kept_up(measure(broker, rate, max(1, int(SECONDS_PER_LOAD * scale))))
         figures |= {f"{rate:,}/s: {name}": measured[name] for name in ("p50 ms", "p99 ms")}
     return figures
 
 
 def scenario(number: str, title: str, run: Callable[[Any, float], Figures], **more: Any) -> Scenario:
     usual: dict[str, Any] = {"prepare": one_partition, "note": WARMED, "without": ("Kafka flush=1",)}
-    return Scenario(number, title, run, repetitions=1, warm_up=briefly, warm_up_seconds=12, **usual | more)
+    return Scenario(number, title, run, warm_up=briefly, warm_up_seconds=12, **usual | more)
 
 
 BARE = f"{WARMED} The bare loop appends what has arrived at the same rate, and calls fdatasync."
 
 SCENARIOS = [
-    scenario("5", "End-to-end latency, 100 B, 2000/s for 60 s", steady, bare=bare_syncs, note=BARE),
+    scenario("5", "End-to-end latency, 100 B, 2000/s for 20 s", steady, bare=bare_syncs, note=BARE),
     scenario("5a", "The same, while a consumer reads a backlog from the disk", beside_backlog, prepare=with_backlog),
     scenario(
         "5b",

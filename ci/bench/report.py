@@ -49,8 +49,9 @@ def table(results):
 METHOD = """\
 - **Contestants.** Ottla with its defaults acknowledges after the fsync. Kafka is Apache Kafka 4.4.0 as it ships, with a 1 GB heap: it
   acknowledges before the fsync. Where they take part, "Ottla relaxed" does not wait for the fsync, and "Kafka flush=1" does.
-- **Load.** The brokers run in turn, with the same client: franz-go for groups, transactions and compaction, librdkafka for the rest.
+- **Load.** The brokers run in turn, with the same client: franz-go for keyed records, groups, transactions and compaction, librdkafka for the rest.
   The client and all nodes share the machine's cores, so the broker's CPU time says more than the throughput.
+- **The limited disk** is an ext4 on a device with 3,000 operations and 125 MB a second, the base of AWS's gp3. Its emulation shares the cores, too.
 - **Warm-up.** Each table says what ran in the same process before the measurement.
 - **Figures.** Median [least-most] of the repetitions; a number alone is a single measurement. A ratio above 1x is better for Ottla.
   CPU-s/GB is the broker's CPU seconds for a gigabyte of records, MiB its resident memory, us microseconds.
@@ -66,12 +67,14 @@ def document(facts, sections):
     return "\n".join(parts)
 
 
-# No latency is among them: on a shared host, two scenarios of one rate disagree about which broker is faster.
 HEADLINES = [
     ("1", "CPU-s/GB", "Produce 1 KB records: broker CPU seconds per GB"),
     ("3", "requests/s", "One record per request, 16 producers: requests per second"),
     ("15", "10 at once: transactions/s", "Transactions per second, 10 producers"),
     ("20", "CPU-s/GB", "Three replicas: CPU seconds of all brokers per GB"),
+    ("30", "1,000: p50 ms", "Keyed records into 1,000 partitions on a cloud's volume: median latency, ms"),
+    ("30", "1,000: p99 ms", "The same: p99, ms"),
+    ("30", "1,000: device bytes/byte", "The same: bytes written for each byte of records"),
     ("7", "at rest MiB", "Memory at rest, MiB"),
     ("7", "start ms", "Start to the first answer, ms"),
 ]

@@ -4,7 +4,7 @@ import json
 import random
 import time
 from dataclasses import dataclass, field
-from typing import Callable
+from typing import Any, Callable
 
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic, OffsetSpec
@@ -39,6 +39,18 @@ class Scenario:
     without: tuple = ()
     # For the page: what the title does not say about the load.
     note: str = ""
+    # `run` also gets the number of repetitions, and returns the figures of each.
+    is_series: bool = False
+    # Each node has a disk of its own, with the limits of a cloud's volume.
+    has_limited_disk: bool = False
+
+
+class FellBehindError(Exception):
+    """A contestant did not keep up with a fixed rate, so its latencies are those of a growing queue."""
+
+
+def nodes_of(broker: Any) -> list[Any]:
+    return list(getattr(broker, "nodes", {1: broker}).values())
 
 
 class Measured:

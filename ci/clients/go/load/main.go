@@ -35,6 +35,7 @@ var kinds = map[string]func(clients, amount int) figures{
 	"transactions":        transactions,
 	"transactional-ids":   transactionalIDs,
 	"keyed-records":       keyedRecords,
+	"steady-records":      steadyRecords,
 }
 
 func main() {

@@ -1,0 +1,163 @@
+"""Small records that keys spread over many partitions: the time to the acknowledgement, and what the device writes."""
+
+import json
+import os
+import subprocess
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from clusters import ask, wait_until
+from coordinators import command
+from latency import Figures
+from scenarios import FellBehindError, Measured, Scenario, nodes_of
+
+RECORD_BYTES = 1000
+PARTITIONS = (1, 100, 1000, 10_000)
+# Three windows span a writeback of Ottla's journal. The figures of the device include that of Kafka's pages.
+WINDOW_SECONDS = 7
+LEAD_IN_SECONDS = 4
+BEHIND_SECONDS_MAX = 2
+# Kafka creates a limited number of partitions by one request.
+CREATED_AT_ONCE = 5000
+
+MEGABYTES_TRIED = (12.5, 25, 37.5, 50, 75, 100)
+P99_MS_MAX = 100
+
+
+@dataclass(frozen=True)
+class DeviceWrites:
+    calls: int
+    size_bytes: int
+
+    @staticmethod
+    def after_sync(broker: Any) -> "DeviceWrites":
+        directories = [node.data for node in nodes_of(broker)]
+        subprocess.run(["sync", "--file-system", *directories], check=True)
+
+        devices = {directory.stat().st_dev for directory in directories}
+        rows = [Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read_text().split() for device in devices]
+        return DeviceWrites(sum(int(row[4]) for row in rows), sum(int(row[6]) * 512 for row in rows))
+
+
+def grow_topic(broker: Any, partitions: int) -> None:
+    first = nodes_of(broker)[0]
+    for count in [*range(CREATED_AT_ONCE, partitions, CREATED_AT_ONCE), partitions]:
+        asked = {"topics": [{"name": "load", "count": count, "assignments": None}], "timeout_ms": 60_000}
+        [result] = ask(first, "CreatePartitions", 1, asked)["results"]
+        assert result["error_code"] == 0, result
+
+    # The producer refuses a partition that its broker does not know yet.
+    def is_known(node: Any) -> bool:
+        [topic] = ask(node, "Metadata", 4, {"topics": [{"name": "load"}]})["topics"]
+        return len(topic["partitions"]) == partitions
+
+    wait_until(lambda: all(map(is_known, nodes_of(broker))), seconds=300)
+
+
+def create_topic(broker: Any, scale: float) -> None:
+    nodes = nodes_of(broker)
+    wait_until(lambda: len(ask(nodes[0], "Metadata", 4, {"topics": []})["brokers"]) == len(nodes))
+
+    topics = [
+        {"name": name, "num_partitions": count, "replication_factor": len(nodes)} for name, count in (("load", 1), ("warm-up", 20))
+    ]
+    created = ask(nodes[0], "CreateTopics", 4, {"topics": topics, "timeout_ms": 60_000})["topics"]
+    assert not any(topic["error_code"] for topic in created), created
+
+
+def start_load(broker: Any, topic: str, partitions: int, rate: int) -> subprocess.Popen[str]:
+    words = command(nodes_of(broker)[0], "steady-records", partitions, rate, topic)
+    load = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    assert load.stdout and load.stdout.readline(), "the producer has failed"
+    return load
+
+
+def window(load: subprocess.Popen[str], seconds: float) -> Figures:
+    assert load.stdin and load.stdout
+    time.sleep(seconds)
+    print(file=load.stdin, flush=True)
+    return dict(json.loads(load.stdout.readline()))
+
+
+def warm_up(broker: Any, scale: float) -> None:
+    with start_load(broker, "warm-up", 20, 5000) as load:
+        window(load, 4 * scale)
+
+
+def measure(broker: Any, partitions: int, rate: int, seconds: float, windows: int) -> list[Figures]:
+    """One load, whose windows are the repetitions. The figures of the device are those of the whole load."""
+    series = []
+    with start_load(broker, "load", partitions, rate) as load:
+        before = DeviceWrites.after_sync(broker)
+        window(load, 0)
+        records = window(load, min(seconds, LEAD_IN_SECONDS))["count"]
+
+        for _ in range(windows):
+            with Measured(broker) as used:
+                seen = window(load, seconds)
+            if seen["behind"] > BEHIND_SECONDS_MAX or not seen["count"]:
+                raise FellBehindError(f"{seen['behind']:.1f} s behind {rate:,} records a second into {partitions:,} partitions")
+
+            records += seen["count"]
+            series.append({"p50 ms": seen["p50"] * 1e3, "p99 ms": seen["p99"] * 1e3, "CPU us/record": used.cpu / seen["count"] * 1e6})
+
+    after = DeviceWrites.after_sync(broker)
+    copies = records * len(nodes_of(broker))
+    series[0]["device writes/record"] = (after.calls - before.calls) / copies
+    series[0]["device bytes/byte"] = (after.size_bytes - before.size_bytes) / (copies * RECORD_BYTES)
+    return series
+
+
+def against_partitions(rate: int) -> Callable[[Any, float, int], list[Figures]]:
+    def run(broker: Any, scale: float, repetitions: int) -> list[Figures]:
+        series: list[Figures] = [{} for _ in range(repetitions)]
+        for partitions in PARTITIONS if scale >= 1 else PARTITIONS[:2]:
+            if partitions > 1:
+                grow_topic(broker, partitions)
+
+            windows = measure(broker, partitions, rate, WINDOW_SECONDS * scale, repetitions)
+            for figures, measured in zip(series, windows, strict=True):
+                figures |= {f"{partitions:,}: {name}": value for name, value in measured.items()}
+        return series
+
+    return run
+
+
+def most_bandwidth(broker: Any, scale: float, repetitions: int) -> list[Figures]:
+    """Raises the rate until a window is too slow."""
+    grow_topic(broker, 1000)
+    reached = 0.0
+    for megabytes in MEGABYTES_TRIED:
+        try:
+            windows = measure(broker, 1000, int(megabytes * 1e6 / RECORD_BYTES), WINDOW_SECONDS * scale, repetitions)
+        except FellBehindError:
+            break
+        if any(figures["p99 ms"] >= P99_MS_MAX for figures in windows):
+            break
+        reached = megabytes
+    return [{"MB/s": reached}]
+
+
+def scenario(number: str, title: str, run: Callable[[Any, float, int], list[Figures]], **more: Any) -> Scenario:
+    usual: dict[str, Any] = {"prepare": create_topic, "warm_up": warm_up, "warm_up_seconds": 20, "note": NOTE}
+    return Scenario(number, title, run, is_series=True, without=("Kafka flush=1",), **usual | more)
+
+
+NOTE = (
+    f"Each row begins with the number of partitions. The repetitions are windows of {WINDOW_SECONDS} s in one load of 1 KB records "
+    "with acks=all. A latency runs from when a record is due until its acknowledgement. The figures of the device are for one copy, "
+    "over the whole load and a sync after it."
+)
+STEPS = f"The rate rises through {', '.join(map(str, MEGABYTES_TRIED))} MB/s, and counts if each window stays below that p99."
+CLUSTER: dict[str, Any] = {"nodes": 3, "settings": {"min.insync.replicas": 2}}
+
+SCENARIOS = [
+    scenario("30", "Keyed records, 5,000/s, on the limited disk", against_partitions(5000), has_limited_disk=True),
+    scenario("30a", "Keyed records, 2,000/s, on the plain disk", against_partitions(2000)),
+    scenario("30b", "Three nodes: keyed records, 500/s, on limited disks", against_partitions(500), has_limited_disk=True, **CLUSTER),
+    scenario("30c", "Three nodes: keyed records, 500/s, on the plain disk", against_partitions(500), **CLUSTER),
+    scenario("31", "Keyed records below a p99 of 100 ms, 1,000 partitions, limited disk", most_bandwidth, has_limited_disk=True, note=STEPS),
+]

@@ -1,0 +1,32 @@
+"""The benchmark publishes only what a reader can repeat."""
+
+import subprocess
+import sys
+
+from brokers import ROOT
+
+# The script with a quiet machine, and without builds. It has a process of its own, because other tests have modules of its names.
+SCRIPT = """
+import sys, bench
+bench.machine.commit = lambda: {commit!r}
+bench.machine.wait_until_quiet = bench.machine.disk = bench.generator.build = bench.go_programs.built = lambda *_: None
+bench.measure = lambda *_: ([bench.latency.kept_up({{"p50 ms": {p50_ms}}})], 0)
+bench.write = lambda *_: sys.exit("written")
+bench.main()
+"""
+
+
+def last_words(*flags, commit="1234abcd", p50_ms=1):
+    command = [sys.executable, "-c", SCRIPT.format(commit=commit, p50_ms=p50_ms), "7", "--write", "--cold", *flags]
+    return subprocess.run(command, cwd=ROOT / "ci/bench", capture_output=True, text=True, check=False).stderr.splitlines()[-1]
+
+
+def test_only_an_unforced_repeated_run_of_a_commit_is_written():
+    assert last_words() == "written"
+    assert "refuses --force" in last_words("--force")
+    assert "needs 3 repetitions" in last_words("--repetitions", "2")
+    assert "commit your changes" in last_words(commit="1234abcd-dirty")
+
+
+def test_a_contestant_that_fell_behind_keeps_the_page_as_it_is():
+    assert "no page is written: 7 (Ottla)" in last_words(p50_ms=13_000)
