@@ -25,6 +25,9 @@ const DISK_PARTS: u64 = 64;
 const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A step that took longer has met a stall, and does not show how busy the device is.
+/// More logs share each commit of the file system, but still too few for a syncfs.
+const SYNCED_IN_A_HURRY: usize = 48;
+
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 type Outcome = Result<(), Arc<DirectoryOffline>>;
@@ -38,12 +41,15 @@ impl Flusher {
     /// Writes a few logs back at a time, unless the journal is full or the node stops.
     async fn write_back_slowly(&self, mut logs: &[Arc<dyn Flushable>]) -> Outcome {
         let may_wait = |queue: &Queue| queue.journaled.has_room() && queue.phase == Phase::Running;
-        while logs.len() > SYNCED_AT_ONCE && may_wait(&self.shared.queue()) {
-            let begun = self.shared.env.clock().now();
-            self.write_back(&logs[..SYNCED_AT_ONCE]).await?;
-            logs = &logs[SYNCED_AT_ONCE..];
+        while !logs.is_empty() && may_wait(&self.shared.queue()) {
+            let must_hurry = self.shared.queue().journaled.is_half_full();
+            let count = if must_hurry { SYNCED_IN_A_HURRY } else { SYNCED_AT_ONCE };
+            let (step, rest) = logs.split_at(count.min(logs.len()));
+            logs = rest;
 
-            if !self.shared.queue().journaled.is_half_full() {
+            let begun = self.shared.env.clock().now();
+            self.write_back(step).await?;
+            if !must_hurry && !logs.is_empty() {
                 self.leave_room_after(begun).await;
             }
         }

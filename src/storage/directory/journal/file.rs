@@ -16,9 +16,12 @@ use crate::types::DirectoryId;
 
 const LABEL_END: u32 = BLOCK_BYTES as u32;
 
-/// A file doubles until it grows by this much. The flush that writes such a step takes 2 ms more on
-/// a volume of 125 MB/s.
-const GROWTH_BYTES_MAX: u32 = 256 << 10;
+/// A file doubles until it grows by so many frames of the current size. Each step needs a commit of
+/// the file system, which writes the inodes of all segments that have changed.
+const GROWTH_FRAMES: u32 = 64;
+
+/// The flush that writes such a step takes 16 ms more on a volume of 125 MB/s.
+pub(super) const GROWTH_BYTES_MAX: u32 = 2 << 20;
 
 /// Linux caches a larger write in larger pages, and visits each of their blocks at every fsync.
 static ZEROS: [u8; 16 << 10] = [0; 16 << 10];
@@ -78,7 +81,8 @@ impl JournalFile {
 
         let mut file_bytes = self.header.file_bytes;
         if end >= file_bytes {
-            file_bytes = end + end.min(GROWTH_BYTES_MAX);
+            let step = GROWTH_BYTES_MAX.min(GROWTH_FRAMES * blocks.len() as u32);
+            file_bytes = end + end.min(step);
             write_zeros(&self.file, end, file_bytes).map_err(WriteError::of_write)?;
         }
 

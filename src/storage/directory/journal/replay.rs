@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use ottla_base::{error, info};
 
+use super::file::GROWTH_BYTES_MAX;
 use super::frame::Append;
 use super::scan::{Damage, ForeignFile, StoredFile, scan};
 use super::segment_replay::{read_readable, runs};
@@ -32,9 +33,10 @@ use crate::protocol::records::batch::BatchHeader;
 use crate::types::bound::Bound;
 use crate::types::{Offset, TopicId};
 
-/// No frame ends beyond this position.
-const FILE_BYTES_MAX: usize =
-    Bound::JournalFileBytes.in_production() + 2 * Bound::JournalFrameBytes.in_production();
+/// No file is longer.
+const FILE_BYTES_MAX: usize = Bound::JournalFileBytes.in_production()
+    + 2 * Bound::JournalFrameBytes.in_production()
+    + GROWTH_BYTES_MAX as usize;
 
 const NO_OFFSETS: Range<Offset> = Offset(0)..Offset(0);
 
