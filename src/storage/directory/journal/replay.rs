@@ -9,7 +9,7 @@ use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use ottla_base::{error, info};
+use ottla_base::{error, info, warn};
 
 use super::file::GROWTH_BYTES_MAX;
 use super::frame::Append;
@@ -78,6 +78,10 @@ pub async fn replay(directory: &LogDirectory, copies: Copies) -> Result<(), Dire
     // Without the marker, the journal was being created or removed, or the operator accepts a loss.
     if let Some(damage) = contents.damage.filter(|_| is_marked) {
         report(path, damage, copies)?;
+    } else if contents.has_invalid_frame {
+        warn!(directory = %path.display(),
+            "a flush in the journal is incomplete, and is not replayed. A crash leaves one that \
+            nobody has acknowledged; a failing disk may have damaged an acknowledged one");
     }
 
     // A clean shutdown of ours leaves no journal, so Kafka or an earlier release has made this one.

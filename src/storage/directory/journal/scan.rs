@@ -1,7 +1,7 @@
 //! Finds the entries in the files of a journal, and tells damage from a torn end. Pure.
 //!
 //! A frame is synced before the next one is written. So only the very last frame can be torn, and a
-//! bad block before any intact frame is damage.
+//! bad block before the header of any later frame is damage.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -45,6 +45,8 @@ pub(super) struct Contents<'a> {
     pub appends: BTreeMap<TopicIdPartition, Vec<Append<'a>>>,
     /// One of the signs that were found.
     pub damage: Option<Damage>,
+    /// A frame fails its CRC. If it is the last one, nothing says whether it was acknowledged.
+    pub has_invalid_frame: bool,
 }
 
 /// `files` are in the order of their generations. `expected` are those of the last process.
@@ -108,15 +110,18 @@ impl<'a> Contents<'a> {
             if frame.header.generation != generation {
                 continue;
             }
-            let Some(entries) = frame.entries(rest) else { continue };
+            if at > end {
+                self.on_corrupt(generation, end);
+            }
 
+            let Some(entries) = frame.entries(rest) else {
+                self.has_invalid_frame = true;
+                continue;
+            };
             if let Some(previous) = previous
                 && previous.end < frame.header.previous_end as usize
             {
                 self.on_corrupt(previous.generation, previous.end);
-            }
-            if at > end {
-                self.on_corrupt(generation, end);
             }
 
             entries.into_iter().for_each(|entry| self.add_entry(entry));

@@ -168,6 +168,20 @@ fn a_flipped_bit_anywhere_before_the_last_frame_is_reported_or_harmless() {
 }
 
 #[test]
+fn only_one_frame_can_be_torn() {
+    let with_corrupt = |frames: &[usize]| {
+        let crashed = Crashed::new();
+        for frame in frames {
+            crashed.disk.flip_bit(&crashed.journal(), frame * BLOCK_BYTES + 200);
+        }
+        crashed.start()
+    };
+
+    assert_eq!(with_corrupt(&[4]).unwrap(), [0, 1, 2, 3]);
+    assert!(with_corrupt(&[3, 4]).unwrap_err().contains("at byte 12288"));
+}
+
+#[test]
 fn the_journal_of_another_node_is_refused() {
     let crashed = Crashed::new();
     let other = Crashed::after(2, async |_| {});
