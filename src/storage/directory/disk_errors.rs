@@ -7,10 +7,14 @@
 //! | Any other failed write, and every failed sync | The directory goes offline: its state is unknown |
 
 use std::io;
+use std::time::Duration;
 
 use crate::directory::flusher::Flusher;
 use crate::directory::reserve::ReserveUse;
 use crate::log::write_error::WriteError;
+
+/// How long a task that found the disk full waits before it tries again.
+pub const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the caller of a failed write does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,6 +9,7 @@ use std::time::Duration;
 use ottla_base::{debug, error, warn};
 
 use crate::directory::LogDirectory;
+pub use crate::directory::disk_errors::DISK_FULL_RETRY_INTERVAL;
 use crate::env::clock::Clock;
 use crate::env::{Branches, Env};
 use crate::log::write_error::{WriteError, is_disk_full};
@@ -22,8 +23,6 @@ const CHECKPOINT_TICK: Duration = Duration::from_secs(1);
 /// The first run of retention waits until the start is over.
 const INITIAL_RETENTION_DELAY: Duration = Duration::from_secs(30);
 const PRODUCER_EXPIRATION_INTERVAL: Duration = Duration::from_secs(600);
-/// How long a task that found the disk full waits before it tries again.
-pub const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Storage {
     /// Starts the tasks; they end with the broker. Each directory has its own, so that none waits for another disk.

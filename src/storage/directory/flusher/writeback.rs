@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{DirectoryOffline, Flushable, Flusher, Phase, Queue, WRITE_BACK};
-use crate::directory::disk_errors::Remedy;
+use crate::directory::disk_errors::{DISK_FULL_RETRY_INTERVAL, Remedy};
 use crate::directory::journal;
 use crate::directory::journal::file::JournalFile;
 use crate::directory::journal::live_logs::LiveLogs;
@@ -22,13 +22,11 @@ use crate::types::bound::Bound;
 /// Each file of the journal has at most this fraction of the disk.
 const DISK_PARTS: u64 = 64;
 
-const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-
 /// A step that took longer has met a stall, and does not show how busy the device is.
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
 /// More logs share each commit of the file system, but still too few for a syncfs.
 const SYNCED_IN_A_HURRY: usize = 48;
-
-const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 type Outcome = Result<(), Arc<DirectoryOffline>>;
 
