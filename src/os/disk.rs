@@ -22,7 +22,7 @@ const SMALL_BYTES: u32 = 512;
 
 #[derive(Clone)]
 pub struct TokioDisk {
-    files: Arc<Files>,
+    pub(super) files: Arc<Files>,
     _close_recent: Arc<CloseRecent>,
 }
 

@@ -13,9 +13,8 @@
 //! descriptors if possible. If not, the next sync of such a file is a sync of its whole file system,
 //! through a descriptor that is always open, and gets every error.
 //!
-//! The clock algorithm chooses which descriptor to take: the oldest one that was not used since it was last
-//! checked. The order of locks is names, state, clock. While the clock is locked, the state of another
-//! handle is only tried.
+//! `eviction` chooses which descriptor to take. The order of locks is names, state, clock. While the clock is
+//! locked, the state of another handle is only tried.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsStr;
@@ -25,23 +24,23 @@ use std::ops::Bound;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, RwLockWriteGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock, RwLock, RwLockWriteGuard, Weak};
 use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
 use tokio::runtime;
 
+use self::eviction::Pressure;
 use super::blocking::BlockingCalls;
 use super::permits::Permits;
 use super::sys::System;
 use super::{WorkerThreads, offload};
 use crate::env::disk::Open;
 
+mod eviction;
+
 /// A reader that catches up needs the same two files for each fetch. So the latest ones stay open.
 const RECENT_MAX: usize = 64;
-
-/// The most descriptors that are checked to find an unused one.
-const CLOCK_STEPS_MAX: usize = 64;
 
 /// Disk space is freed in steps of so many bytes. Larger ones take as long in all, but where the file system
 /// informs the device, each sync of a log then waits for up to 100 ms. Smaller ones may cut a large page, whose
@@ -61,6 +60,9 @@ pub struct Files {
     /// One thread for removals, because the kernel needs long to free the space of large files.
     pub(super) removals: WorkerThreads,
     open_max: usize,
+    /// Files in use may exceed `open_max` while the process has fewer descriptors than this.
+    pub(super) process_open_max: OnceLock<usize>,
+    shortage_warning: Once,
     directories: Mutex<BTreeMap<Arc<Path>, Weak<Directory>>>,
     /// Directories whose whole file system is synced at once.
     roots: Mutex<BTreeMap<PathBuf, Arc<Root>>>,
@@ -176,6 +178,8 @@ impl Files {
             runtime,
             removals: WorkerThreads::new("ottla-remove", 1),
             open_max,
+            process_open_max: OnceLock::new(),
+            shortage_warning: Once::new(),
             directories: Mutex::default(),
             roots: Mutex::default(),
             clock: Mutex::default(),
@@ -455,55 +459,11 @@ impl Files {
         match open_descriptor(path, how) {
             Err(error) if is_no_descriptor(&error) => {
                 let open = self.clock.lock().expect(NO_PANIC).open;
-                self.take_descriptors(open - open.div_ceil(8));
+                self.take_descriptors(open - open.div_ceil(8), Pressure::Insist);
                 open_descriptor(path, how)
             }
             opened => opened,
         }
-    }
-
-    /// Counts the descriptor that `handle` has opened, and takes those of others when there are too
-    /// many.
-    fn admit(&self, handle: &Arc<Handle>) {
-        {
-            let mut clock = self.clock.lock().expect(NO_PANIC);
-            clock.open += 1;
-            clock.queue.push_back(Arc::downgrade(handle));
-            if clock.queue.len() > 2 * clock.open + CLOCK_STEPS_MAX {
-                clock.queue.retain(|handle| handle.strong_count() > 0);
-            }
-            if clock.open <= self.open_max - self.open_max / 8 {
-                return;
-            }
-        }
-        self.take_descriptors(self.open_max);
-    }
-
-    /// Takes descriptors away until at most `open_max` are open, and a few more if they are unused.
-    fn take_descriptors(&self, open_max: usize) {
-        // Dropped after the lock: closing a file may take a while, and the last reference to a
-        // handle takes the lock.
-        let (mut looked_at, mut taken) = (Vec::new(), Vec::new());
-        let mut clock = self.clock.lock().expect(NO_PANIC);
-        let steps = clock.queue.len();
-        for step in 0..2 * steps {
-            let insists = step >= steps.min(CLOCK_STEPS_MAX);
-            let enough = if insists { open_max } else { open_max - open_max / 8 };
-            if clock.open <= enough {
-                break;
-            }
-            let Some(oldest) = clock.queue.pop_front() else { break };
-            let Some(handle) = oldest.upgrade() else { continue };
-            match handle.give_up_descriptor(insists) {
-                Some(descriptor) => {
-                    clock.open -= 1;
-                    taken.push(descriptor);
-                }
-                None => clock.queue.push_back(oldest),
-            }
-            looked_at.push(handle);
-        }
-        drop(clock);
     }
 }
 
@@ -608,7 +568,10 @@ impl Handle {
             (state.writes, state.epoch_unseen > epoch_synced)
         };
         let descriptor = match (self.descriptor(), self.root()) {
-            (_, Some(root)) if is_unseen => return self.files.sync_all(root.clone()).await,
+            (_, Some(root)) if is_unseen => {
+                self.files.warn_of_shortage();
+                return self.files.sync_all(root.clone()).await;
+            }
             (Err(error), Some(root)) if is_no_descriptor(&error) => {
                 return self.files.sync_all(root.clone()).await;
             }

@@ -85,7 +85,10 @@ mod usage;
 #[cfg(not(unix))]
 compile_error!("Ottla needs Linux, or for development another Unix. On Windows use WSL 2");
 
-/// The most files that are kept open, if the limit of the process allows it.
+/// What the log targets of this crate begin with.
+const LOG_ROOT: &str = "ottla::os";
+
+/// The most idle files that are kept open, if the limit of the process allows it.
 const FILES_OPEN_MAX: usize = 8192;
 
 /// The most threads for syncs, for reads from the device, and for calls that block. They end when idle. Each log
@@ -115,16 +118,14 @@ impl TokioEnv {
         let workers = TokioEnv::runtime()?.metrics().num_workers();
         let runtime = runtime_builder().worker_threads(workers + 1).build()?;
         let (handle, spare) = (runtime.handle().clone(), SpareWorker::hold(runtime.handle()));
-        Ok((
-            runtime,
-            TokioEnv::build(
-                NATIVE,
-                handle,
-                Descriptors::of(raise_open_files_limit()),
-                None,
-                Some(spare),
-            ),
-        ))
+
+        let descriptors = Descriptors::of(raise_open_files_limit());
+        let env = TokioEnv::build(NATIVE, handle, descriptors, None, Some(spare));
+
+        // The other half is for those who cannot ask the files for a descriptor, such as the store's client.
+        let process_open_max = descriptors.files_max + descriptors.conns_max / 2;
+        env.0.disk.files.process_open_max.get_or_init(|| process_open_max);
+        Ok((runtime, env))
     }
 
     /// A runtime for [`TokioEnv::new`].
@@ -171,7 +172,7 @@ impl TokioEnv {
             work: WorkerThreads::new("ottla-work", workers),
             peer_work: WorkerThreads::new("ottla-request", BLOCKING_THREADS_MAX),
             clock: TokioClock::start(),
-            net: TokioNet::default(),
+            net: TokioNet::lending_to(Arc::downgrade(&disk.files)),
             disk,
             runtime,
             embedded,

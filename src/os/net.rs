@@ -2,11 +2,14 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::AsRawFd;
+use std::sync::Weak;
 use std::time::Duration;
 
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, TcpStream};
 
+use super::files::Files;
 use super::halves::{Half, TokioReader, TokioWriter};
 use super::resolver::Resolver;
 use super::tls::Session;
@@ -23,6 +26,25 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug, Default)]
 pub struct TokioNet {
     resolver: Resolver,
+    borrower: Borrower,
+}
+
+/// The files that may have borrowed descriptors from the share of the connections.
+#[derive(Clone, Debug, Default)]
+struct Borrower(Weak<Files>);
+
+impl Borrower {
+    fn on_opened(&self, stream: &TcpStream) {
+        if let Some(files) = self.0.upgrade() {
+            files.on_socket_opened(stream.as_raw_fd());
+        }
+    }
+}
+
+impl TokioNet {
+    pub(super) fn lending_to(files: Weak<Files>) -> TokioNet {
+        TokioNet { resolver: Resolver::default(), borrower: Borrower(files) }
+    }
 }
 
 impl Net for TokioNet {
@@ -57,11 +79,18 @@ impl Net for TokioNet {
             socket.bind(&at.into())?;
         }
         let local = socket.local_addr()?.as_socket().unwrap_or(at);
-        Ok(TokioListener { bound: Some(socket), listening: None, local })
+        Ok(TokioListener {
+            bound: Some(socket),
+            listening: None,
+            local,
+            borrower: self.borrower.clone(),
+        })
     }
 
     async fn connect(&self, to: SocketAddr) -> io::Result<TokioConn> {
-        TokioConn::new(TcpStream::connect(to).await?, to)
+        let stream = TcpStream::connect(to).await?;
+        self.borrower.on_opened(&stream);
+        TokioConn::new(stream, to)
     }
 }
 
@@ -71,6 +100,7 @@ pub struct TokioListener {
     bound: Option<Socket>,
     listening: Option<TcpListener>,
     local: SocketAddr,
+    borrower: Borrower,
 }
 
 impl Listener for TokioListener {
@@ -94,6 +124,7 @@ impl Listener for TokioListener {
         let socket = self.listening.as_ref().ok_or(io::ErrorKind::NotConnected)?;
         loop {
             let (stream, peer) = socket.accept().await?;
+            self.borrower.on_opened(&stream);
             if let Ok(conn) = TokioConn::new(stream, peer) {
                 return Ok(conn);
             }
