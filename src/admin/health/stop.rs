@@ -4,8 +4,9 @@
 //! this client may serve all others, so a failed probe only makes the verdict stricter.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use super::trouble::{Kind, Replication, Trouble};
+use super::trouble::{Kind, Replication, Report, Trouble};
 use super::{Health, reports};
 use crate::cluster::{self, Partition};
 use crate::protocol::messages::describe_cluster_request::DescribeClusterRequest;
@@ -13,6 +14,10 @@ use crate::survey::Survey;
 use crate::{Admin, Error, disks, options};
 
 pub const MIN_ISR: &str = "min.insync.replicas";
+
+/// A healthy broker learns of a commit by its next fetch.
+const METADATA_WAIT_MAX: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug)]
 pub struct Stop {
@@ -24,7 +29,10 @@ pub struct Stop {
 impl Stop {
     /// The troubles are those that the stop would cause.
     pub async fn check(self, admin: &Admin, survey: Survey) -> Result<Health, Error> {
-        let mut health = Health::of_quorum(admin, survey).await?;
+        let current = current_broker(admin, &survey).await;
+        let source = current.map_or_else(|| admin.clone(), |broker| admin.at(broker));
+
+        let mut health = Health::of_quorum(&source, survey).await?;
         let Health { survey, partitions, troubles, .. } = &mut health;
         if survey.is_stale() {
             return Ok(health);
@@ -42,6 +50,10 @@ impl Stop {
 
         troubles.extend(self.of_quorum(survey));
         troubles.extend(disagreement(admin, survey).await);
+        if current.is_none() {
+            let detail = "no active broker has the latest metadata, so the ISRs may be out of date";
+            troubles.push(Trouble::new(Kind::BrokerDown, detail.to_owned()));
+        }
 
         // The controller has taken all work from a fenced broker.
         if survey.is_fenced(node) {
@@ -155,8 +167,31 @@ impl Stop {
     }
 }
 
-/// The metadata comes from any broker. One that was paused or cut off may not know that it is fenced,
-/// and still lists itself in each ISR.
+/// A broker that has applied what the quorum had committed at the survey, or that cannot say so.
+async fn current_broker(admin: &Admin, survey: &Survey) -> Option<i32> {
+    let committed = survey.quorum.as_ref().map_or(0, |quorum| quorum.state.high_watermark);
+    let is_current = |report: Option<Report>| {
+        report.and_then(|report| report.metadata_end).is_none_or(|end| end >= committed)
+    };
+
+    let up = Vec::from_iter(survey.up());
+    let deadline = admin.now().after(METADATA_WAIT_MAX);
+    loop {
+        for (broker, report) in reports(admin, &up).await {
+            if report.is_ok_and(is_current) {
+                return Some(broker);
+            }
+        }
+
+        if up.is_empty() || admin.now() >= deadline {
+            return None;
+        }
+        admin.sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The survey's list of brokers comes from any broker. One that was paused or cut off may not know
+/// that it is fenced.
 async fn disagreement(admin: &Admin, survey: &Survey) -> Option<Trouble> {
     let active: BTreeSet<i32> = cluster::active(&survey.brokers).collect();
     let requests = survey.up().map(|node| (node, DescribeClusterRequest::default())).collect();

@@ -67,6 +67,8 @@ pub struct Report {
     /// The partitions of those topics in the whole cluster that are in trouble. `None` from an
     /// earlier release.
     pub hidden_faults: Option<HiddenFaults>,
+    /// The offset up to which the broker has applied the metadata. `None` from an earlier release.
+    pub metadata_end: Option<i64>,
 }
 
 /// Numbers of partitions.

@@ -23,6 +23,7 @@ pub(super) async fn serve(ctx: &RequestContext, access: Access) -> DescribeConfi
     match access.check_cluster(Operation::Describe) {
         Ok(()) => {
             let mut report = trouble::report(&ctx.broker).await;
+            report.metadata_end = Some(ctx.broker.image().provenance.end.0);
             add_hidden(ctx, &access, &mut report);
             if !access.allows_cluster(Operation::DescribeConfigs) {
                 hide_details(&mut report);
