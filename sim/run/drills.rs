@@ -197,8 +197,12 @@ impl Drills {
         within!(self, PATIENCE_MS, self.is_healthy());
         // Each log makes the starts of later drills slower.
         if self.checker.has_topic(&self.topic) {
+            // A broker that the last drill has cut off may still be fenced, and close the connection.
             let node = self.any_broker();
-            self.client(node).delete_topic(&self.topic).await.map_err(text)?;
+            within!(self, PATIENCE_MS, {
+                let deleted = self.client(node).delete_topic(&self.topic).await;
+                deleted.is_ok() || !self.checker.has_topic(&self.topic)
+            });
         }
         self.topic = Text::new(&format!("{drill:?}"));
         // While nodes are starting, the controller takes a death for a part of a restart of all.
