@@ -15,6 +15,7 @@ use ottla::client::{CallError, Client, ClientOptions, Topic};
 use ottla::env::Env;
 use ottla::env::clock::Clock;
 use ottla::env::erased::DynEnv;
+use ottla::protocol::records::record::Headers;
 use ottla::types::{NodeId, Offset, TopicIdPartition};
 
 use super::{SecondCluster, inconsistent};
@@ -31,6 +32,7 @@ pub(super) struct Record {
     timestamp_ms: i64,
     key: Option<Bytes>,
     value: Option<Bytes>,
+    headers: Headers,
 }
 
 /// The records of each partition.
@@ -153,6 +155,7 @@ async fn read_partition(
                     timestamp_ms: batch.timestamp_ms_of(&record),
                     key: record.key,
                     value: record.value,
+                    headers: record.headers,
                 });
             }
         }

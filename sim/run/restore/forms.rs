@@ -128,22 +128,29 @@ impl Forms<'_> {
             let copy = copy.map_err(|error| error.to_string())?;
 
             let created = copy.create(&mut client, COPY_TIMEOUT.as_millis() as i32, &|_| ()).await;
-            Ok(created.is_ok() && copy.fill(client, COPY_TIMEOUT, &drop).await.is_ok())
+            if let Err(error) = created {
+                return Ok(Some(error.to_string()));
+            }
+            Ok(copy.fill(client, COPY_TIMEOUT, &drop).await.err().map(|error| error.to_string()))
         });
 
         // The copy is an idempotent producer's, so a broker that forgets producers may double it.
         let may_crash = !plan.options.contains_key("producer.id.expiration.ms");
+        let crashes = self.prng.index(3) * usize::from(may_crash);
         let crashing = async {
-            for _ in 0..self.prng.index(3) * usize::from(may_crash) {
+            for _ in 0..crashes {
                 world.sleep(self.prng.log_duration(SETTLING / 100..SETTLING)).await;
                 let node = self.prng.index(plan.nodes.len());
                 world.kill(node, Kill::Process);
                 world.start(node);
             }
         };
-        let (has_succeeded, ()) = tokio::join!(biased; copying, crashing);
-        if !has_succeeded? {
-            return Ok(false);
+
+        let (error, ()) = tokio::join!(biased; copying, crashing);
+        match error? {
+            Some(_) if crashes > 0 => return Ok(false),
+            Some(error) => return Err(inconsistent(format!("restore --topic fails: {error}"))),
+            None => {}
         }
 
         let mut expected = topic.contents.clone();
