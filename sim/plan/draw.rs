@@ -678,6 +678,12 @@ mod tests {
     }
 
     #[test]
+    fn a_plan_whose_clients_lack_their_topic_is_refused() {
+        let json = serde_json::to_string(&Plan { topics: vec![], ..Plan::draw(1, 1000) }).unwrap();
+        assert!(Plan::parse(&json).err().unwrap().contains("add it to `topics`"));
+    }
+
+    #[test]
     fn a_plan_without_nodes_is_refused() {
         let json = serde_json::to_string(&Plan { nodes: vec![], ..Plan::draw(1, 1000) }).unwrap();
         assert!(Plan::parse(&json).err().unwrap().contains("needs a broker"));

@@ -300,9 +300,28 @@ impl Plan {
                 topic.name
             ));
         }
+        plan.check_topics()?;
         plan.check_budget()?;
         plan.check_lateness()?;
         Ok(plan)
+    }
+
+    fn check_topics(&self) -> Result<(), String> {
+        let uses_first = !(self.members.is_empty()
+            && self.committer.is_empty()
+            && self.consumer_members.is_empty()
+            && self.transactors.is_empty()
+            && self.moves.is_empty());
+
+        let mut used = Vec::from_iter(uses_first.then_some(0));
+        used.extend(self.producers.iter().map(|producer| producer.topic));
+        used.extend(self.consumers.iter().flat_map(|consumer| &consumer.topics));
+        used.extend(self.admins.iter().flat_map(|admin| &admin.steps).map(|step| step.topic));
+
+        match used.into_iter().find(|topic| *topic >= self.topics.len()) {
+            Some(topic) => Err(format!("a client uses topic {topic}; add it to `topics`")),
+            None => Ok(()),
+        }
     }
 
     /// The older faults are left out, because a saved plan may aim them at a client's host.
