@@ -531,7 +531,7 @@ impl Group {
             owned.sort_unstable();
             let is_at_rest =
                 self.members == before && before.iter().all(|it| it.phase == Phase::Heartbeat);
-            if is_at_rest && owned.into_iter().eq(0..PARTITIONS) {
+            if is_at_rest && (before.is_empty() || owned.into_iter().eq(0..PARTITIONS)) {
                 return Ok(());
             }
         }
