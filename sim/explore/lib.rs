@@ -179,12 +179,14 @@ const SCOPES_OF_STORE: [&str; 3] = [
 /// A scope to explore: its name, its minimum of states, and how.
 type Task = (String, usize, Box<dyn Fn(Limits) -> Outcome>);
 
-pub fn run(arguments: &Arguments) -> i32 {
+/// `program` begins the command that repeats a failure.
+pub fn run(arguments: &Arguments, program: &str) -> i32 {
     // The search reports panics itself.
     std::panic::set_hook(Box::new(|_| {}));
     if let Some(walks) = arguments.walks {
         return walk_command::run(
             arguments,
+            program,
             arguments.seed..arguments.seed + u64::from(walks.get()),
         );
     }
@@ -199,17 +201,17 @@ pub fn run(arguments: &Arguments) -> i32 {
         let outcome = explore(Limits { states_max: arguments.states_max, states_min, time_max });
         println!("{name}: {}", describe(&outcome, begun.elapsed()));
         if let Some(violation) = outcome.violation {
-            print_violation(&violation, &name);
+            print_violation(&violation, program, &name);
             return Kind::Safety as i32;
         }
     }
     0
 }
 
-fn print_violation(violation: &Violation, arguments: &str) {
+fn print_violation(violation: &Violation, program: &str, arguments: &str) {
     println!("\n  {}\n\nafter", violation.why);
     violation.path.iter().for_each(|event| println!("  {event}"));
-    println!("\ncargo sim explore {arguments}");
+    println!("\n{program} explore {arguments}");
 }
 
 fn tasks(arguments: &Arguments) -> Vec<Task> {

@@ -40,7 +40,7 @@ struct Task {
     walk: Box<dyn Fn(Range<u64>) -> Walks>,
 }
 
-pub fn run(arguments: &Arguments, seeds: Range<u64>) -> i32 {
+pub fn run(arguments: &Arguments, program: &str, seeds: Range<u64>) -> i32 {
     for Task { name, walk, .. } in tasks(arguments) {
         let begun = Instant::now();
         let Walks { count, steps, counts_max, violation } = walk(seeds.clone());
@@ -52,7 +52,7 @@ pub fn run(arguments: &Arguments, seeds: Range<u64>) -> i32 {
 
         if let Some(violation) = violation {
             let seed = seeds.start + count - 1;
-            super::print_violation(&violation, &format!("{name} --walks 1 --seed {seed}"));
+            super::print_violation(&violation, program, &format!("{name} --walks 1 --seed {seed}"));
             return Kind::Safety as i32;
         }
         if steps == 0 {

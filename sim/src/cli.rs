@@ -5,8 +5,8 @@
 use clap::{Parser, Subcommand};
 
 use crate::commands::{
-    batch, canary, corpus, determinism, drill, fields, files, judge, night, process, replay, run,
-    shrink, stories,
+    artifacts, batch, canary, corpus, determinism, drill, fields, files, judge, night, process,
+    replay, run, shrink, stories,
 };
 use crate::invariants::Invariant;
 use crate::plan::fault::Class;
@@ -74,7 +74,7 @@ pub fn main() -> i32 {
         Verb::Determinism(arguments) => determinism::compare(&arguments),
         Verb::Canary(arguments) => canary::run(&arguments),
         Verb::Mutants(arguments) => mutants::command::run(&arguments, batch::draw_seed()),
-        Verb::Explore(arguments) => explore::run(&arguments),
+        Verb::Explore(arguments) => explore::run(&arguments, &artifacts::program()),
         Verb::Fields(arguments) => fields::run(&arguments),
         Verb::Record(arguments) => super::commands::record::record(&arguments),
         Verb::Judge(arguments) => judge::judge(&arguments),

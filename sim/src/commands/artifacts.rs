@@ -95,12 +95,15 @@ pub fn replay_command(plan: &Plan, file: &Path) -> String {
     let what = drawn_by(plan).unwrap_or_else(|| format!("--plan {}", file.display()));
     let BuildInfo { commit, changed, .. } = BuildInfo::collect();
     let changed = if changed { ", with changes" } else { "" };
-    // `cargo sim` builds the broker without the planted bugs.
-    let program = match (std::env::var(VARIABLE), std::env::args().next()) {
+    format!("{} replay {what}   # at commit {commit}{changed}", program())
+}
+
+/// The words that start this simulator again. `cargo sim` builds it without the planted bugs.
+pub fn program() -> String {
+    match (std::env::var(VARIABLE), std::env::args().next()) {
         (Ok(bugs), Some(program)) => format!("{VARIABLE}={bugs} {program}"),
         _ => "cargo sim".to_string(),
-    };
-    format!("{program} replay {what}   # at commit {commit}{changed}")
+    }
 }
 
 pub fn write_artifacts(
