@@ -24,7 +24,8 @@ def test_the_tarball_has_its_checksum_and_serves(dist, tmp_path):
     [checksum] = dist.glob("*.tar.gz.sha256")
     subprocess.run(["sha256sum", "--check", checksum], cwd=dist, check=True)
     subprocess.run(["tar", "-xf", checksum.with_suffix("")], cwd=tmp_path, check=True)
-    assert list(tmp_path.glob("*/docs/start.md"))
+    for path in ("docs/start.md", "deploy/monitoring/alerts.yml", "deploy/helm/ottla/values.yaml", "deploy/kubernetes.yaml"):
+        assert list(tmp_path.glob(f"*/{path}")), path
 
     [binary] = tmp_path.glob("ottla-*/ottla")
     assert "Tokio Contributors" in binary.with_name("NOTICES").read_text()
