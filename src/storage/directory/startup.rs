@@ -15,7 +15,7 @@ use crate::config::builder::ExpectedCluster;
 use crate::directory::LogDirectory;
 use crate::directory::error::{DirectoryError, io_error};
 use crate::directory::files::{CleanShutdown, DirectoryFiles, FoundLog, read_text};
-use crate::directory::journal::replay::replay;
+use crate::directory::journal::replay::replay_all;
 use crate::directory::name::{LogState, METADATA_LOG, METADATA_TOPIC, TopicPartition};
 use crate::directory::open::{Owner, open_all, open_some};
 use crate::env::Env;
@@ -251,14 +251,7 @@ impl LogDirectories {
             checked => checked?,
         }
         opened.get(&metadata).files.format().await?;
-        for directory in &opened.directories {
-            match replay(directory, copies).await {
-                Err(error) if may_fail(directory.files.path()) => {
-                    directory.flusher.take_offline(std::io::Error::other(error));
-                }
-                replayed => replayed?,
-            }
-        }
+        replay_all(&opened.directories, copies, may_fail).await?;
         for directory in &opened.directories {
             opened.clean_shutdowns.push(directory.files.take_clean_shutdown().await?);
         }

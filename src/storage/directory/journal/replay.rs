@@ -8,12 +8,13 @@
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use ottla_base::{error, info, warn};
 
 use super::file::GROWTH_BYTES_MAX;
 use super::frame::Append;
-use super::scan::{Damage, ForeignFile, StoredFile, scan};
+use super::scan::{Contents, Damage, ForeignFile, StoredFile, scan};
 use super::segment_replay::{read_readable, runs};
 use super::{MARKER, file_path, generations, parse_marker};
 use crate::directory::LogDirectory;
@@ -59,24 +60,69 @@ enum Target {
     Missing,
 }
 
-pub async fn replay(directory: &LogDirectory, copies: Copies) -> Result<(), DirectoryError> {
-    let disk = directory.files.disk();
-    let path = directory.files.path();
-    let marker = path.join(MARKER);
-    let is_marked = disk.exists(&marker).map_err(io_error("look at", &marker))?;
-    let generations = generations(disk, path).map_err(io_error("list", path))?;
-    if !is_marked && generations.is_empty() {
-        return Ok(());
+/// The files of a journal, as a start finds them.
+struct StoredJournal {
+    generations: Vec<u64>,
+    files: Vec<StoredFile>,
+    is_marked: bool,
+    /// The generations of the process that has written the marker.
+    expected: Range<u64>,
+}
+
+/// Replays the journals of a node. After an error, a directory that `may_fail` is offline.
+///
+/// Another program has served all logs of the node without the records of the journals. A part of
+/// them could reopen a transaction that its coordinator has forgotten, so one sign makes all stale.
+pub(crate) async fn replay_all(
+    directories: &[Arc<LogDirectory>],
+    copies: Copies,
+    may_fail: impl Fn(&Path) -> bool,
+) -> Result<(), DirectoryError> {
+    let mut with_sign = Vec::new();
+    let mut without_sign = Vec::new();
+    for directory in directories {
+        // Each replay examines its own directory again, and reports the errors.
+        match directories.len() > 1 && shows_other_program(directory).await.unwrap_or(false) {
+            true => with_sign.push(directory),
+            false => without_sign.push(directory),
+        }
     }
 
-    let files = read_files(disk, path, &generations, is_marked).await?;
-    let marker_text = atomic_write::read(disk, &marker).await.ok().flatten();
-    let expected = marker_text.as_deref().and_then(parse_marker).unwrap_or(0..u64::MAX);
-    let contents =
-        scan(&files, directory.files.id(), expected).map_err(|file| foreign(path, file))?;
+    // The signs are removed last, so that a start after another crash decides the same.
+    let is_stale = !with_sign.is_empty();
+    for directory in without_sign.into_iter().chain(with_sign) {
+        match replay_or_keep(directory, copies, is_stale).await {
+            Err(error) if may_fail(directory.files.path()) => {
+                directory.flusher.take_offline(io::Error::other(error));
+            }
+            replayed => replayed?,
+        }
+    }
+    Ok(())
+}
+
+/// For a node with one log directory.
+pub async fn replay(directory: &LogDirectory, copies: Copies) -> Result<(), DirectoryError> {
+    replay_or_keep(directory, copies, false).await
+}
+
+async fn shows_other_program(directory: &LogDirectory) -> Result<bool, DirectoryError> {
+    let Some(journal) = StoredJournal::read(directory).await? else { return Ok(false) };
+    Replay::of(directory, &journal).finds_other_program(&journal.scan(directory)?).await
+}
+
+async fn replay_or_keep(
+    directory: &LogDirectory,
+    copies: Copies,
+    is_stale: bool,
+) -> Result<(), DirectoryError> {
+    let disk = directory.files.disk();
+    let path = directory.files.path();
+    let Some(journal) = StoredJournal::read(directory).await? else { return Ok(()) };
+    let contents = journal.scan(directory)?;
 
     // Without the marker, the journal was being created or removed, or the operator accepts a loss.
-    if let Some(damage) = contents.damage.filter(|_| is_marked) {
+    if let Some(damage) = contents.damage.filter(|_| journal.is_marked) {
         report(path, damage, copies)?;
     } else if contents.has_invalid_frame {
         warn!(directory = %path.display(),
@@ -84,32 +130,46 @@ pub async fn replay(directory: &LogDirectory, copies: Copies) -> Result<(), Dire
             nobody has acknowledged; a failing disk may have damaged an acknowledged one");
     }
 
-    // A clean shutdown of ours leaves no journal, so Kafka or an earlier release has made this one.
-    let is_stale = directory.files.has_clean_shutdown()?
-        || matches!(contents.damage, Some(Damage::Outdated { .. }));
-    let mut replay = Replay { directory, disk, is_stale, is_marked };
-    let mut segments: Vec<&[Append<'_>]> = Vec::new();
-    for appends in contents.appends.values() {
-        segments.extend(appends.chunk_by(|first, second| first.segment == second.segment));
-    }
+    let mut replay = Replay::of(directory, &journal);
+    replay.is_stale = is_stale
+        || matches!(contents.damage, Some(Damage::Outdated { .. }))
+        || replay.finds_other_program(&contents).await?;
 
-    // Such a program has also served the other logs without these records. A part of them could
-    // reopen a transaction that its coordinator has forgotten. A lost void would look the same.
-    if contents.damage.is_none() {
-        let met = try_each(&segments, |appends| replay.meets_other_records(appends)).await?;
-        replay.is_stale |= met.contains(&true);
-    }
+    let segments = contents.by_segment();
     let written = try_each(&segments, |appends| replay.segment(appends)).await?;
 
     let mut batch = FlushBatch::default();
     written.into_iter().flatten().for_each(|file| batch.add_file(file));
     sync_batch(disk, path, &batch).await.map_err(io_error("sync the segments in", path))?;
 
-    super::remove(disk, path, &generations)
+    super::remove(disk, path, &journal.generations)
         .await
         .map_err(io_error("remove the journal of", path))?;
     info!(directory = %path.display(), segments = segments.len(), "journal replayed");
     Ok(())
+}
+
+impl StoredJournal {
+    async fn read(directory: &LogDirectory) -> Result<Option<StoredJournal>, DirectoryError> {
+        let disk = directory.files.disk();
+        let path = directory.files.path();
+        let marker = path.join(MARKER);
+        let is_marked = disk.exists(&marker).map_err(io_error("look at", &marker))?;
+        let generations = generations(disk, path).map_err(io_error("list", path))?;
+        if !is_marked && generations.is_empty() {
+            return Ok(None);
+        }
+
+        let files = read_files(disk, path, &generations, is_marked).await?;
+        let marker_text = atomic_write::read(disk, &marker).await.ok().flatten();
+        let expected = marker_text.as_deref().and_then(parse_marker).unwrap_or(0..u64::MAX);
+        Ok(Some(StoredJournal { generations, files, is_marked, expected }))
+    }
+
+    fn scan(&self, directory: &LogDirectory) -> Result<Contents<'_>, DirectoryError> {
+        scan(&self.files, directory.files.id(), self.expected.clone())
+            .map_err(|file| foreign(directory.files.path(), file))
+    }
 }
 
 async fn read_files(
@@ -177,7 +237,24 @@ fn report(directory: &Path, damage: Damage, copies: Copies) -> Result<(), Direct
     Ok(())
 }
 
+/// The last offset of the appends to one segment.
+fn last_offset(appends: &[Append<'_>]) -> io::Result<Offset> {
+    let mut rest = appends.last().expect("a segment is named by an append").batches;
+    loop {
+        let header = BatchHeader::parse(rest).map_err(io::Error::other)?;
+        rest = rest.get(header.size_bytes() as usize..).unwrap_or_default();
+        if rest.is_empty() {
+            return Ok(header.last_offset());
+        }
+    }
+}
+
 impl Replay<'_> {
+    fn of<'a>(directory: &'a LogDirectory, journal: &StoredJournal) -> Replay<'a> {
+        let disk = directory.files.disk();
+        Replay { directory, disk, is_stale: false, is_marked: journal.is_marked }
+    }
+
     fn name_of(&self, append: &Append<'_>) -> Result<TopicPartition, DirectoryError> {
         let name = append.name;
         let parsed = TopicPartition::parse(name).filter(|_| !name.contains('/'));
@@ -190,9 +267,29 @@ impl Replay<'_> {
         segment_path(&self.directory.files.log_path(name), segment, FileKind::Log)
     }
 
+    async fn finds_other_program(&self, contents: &Contents<'_>) -> Result<bool, DirectoryError> {
+        // A clean shutdown of ours leaves no journal, so Kafka or an earlier release has made this one.
+        if self.directory.files.has_clean_shutdown()? {
+            return Ok(true);
+        }
+        // After a lost void, our own records would look like another program's.
+        if contents.damage.is_some() {
+            return Ok(false);
+        }
+
+        let segments = contents.by_segment();
+        let met = try_each(&segments, |appends| self.meets_other_records(appends)).await?;
+        Ok(met.contains(&true))
+    }
+
     /// Whether another program has written where these appends to one segment belong.
     async fn meets_other_records(&self, appends: &[Append<'_>]) -> Result<bool, DirectoryError> {
-        let path = self.path_of(&self.name_of(&appends[0])?, appends[0].segment);
+        let name = self.name_of(&appends[0])?;
+        let path = self.path_of(&name, appends[0].segment);
+        if self.has_rolled_within(&name, appends).map_err(io_error("look beside", &path))? {
+            return Ok(true);
+        }
+
         let file = match self.disk.open(&path, Open::Existing) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
             opened => opened.map_err(io_error("open", &path))?,
@@ -205,6 +302,23 @@ impl Replay<'_> {
             }
         }
         Ok(false)
+    }
+
+    /// Our own next segment begins after these appends.
+    fn has_rolled_within(&self, name: &TopicPartition, appends: &[Append<'_>]) -> io::Result<bool> {
+        let last = last_offset(appends)?;
+        Ok(self.bases_of(name)?.iter().any(|base| appends[0].segment < *base && *base <= last))
+    }
+
+    /// The base offsets of the segments of a log, ascending.
+    fn bases_of(&self, name: &TopicPartition) -> io::Result<Vec<Offset>> {
+        let entries = match self.disk.list(&self.directory.files.log_path(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            listed => listed?,
+        };
+
+        let files = entries.iter().filter_map(|entry| parse_name(&entry.name));
+        Ok(files.filter(|(_, kind)| *kind == FileKind::Log).map(|(base, _)| base).collect())
     }
 
     /// Replays the appends to one segment. Returns its file, which the caller syncs.
@@ -263,20 +377,16 @@ impl Replay<'_> {
         base: Offset,
     ) -> io::Result<Target> {
         let dir = self.directory.files.log_path(name);
-        let entries = match self.disk.list(&dir) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Target::Missing),
-            listed => listed?,
-        };
         if self.topic_in(&dir).await.is_some_and(|found| found != topic) {
             return Ok(Target::Missing);
         }
 
-        let files = entries.iter().filter_map(|entry| parse_name(&entry.name));
-        let bases: Vec<Offset> =
-            files.filter(|(_, kind)| *kind == FileKind::Log).map(|(base, _)| base).collect();
+        // Another program's retention has judged the segment without the records of the journal.
+        let may_expire = !self.is_stale && !self.directory.was_foreign;
+        let bases = self.bases_of(name)?;
         let at = match bases.binary_search(&base) {
             Ok(at) => at,
-            Err(0) if !bases.is_empty() => return Ok(Target::Expired),
+            Err(0) if may_expire && !bases.is_empty() => return Ok(Target::Expired),
             Err(_) => return Ok(Target::Missing),
         };
 

@@ -97,6 +97,14 @@ fn label_of(file: &StoredFile) -> Option<Header> {
 }
 
 impl<'a> Contents<'a> {
+    pub fn by_segment(&self) -> Vec<&[Append<'a>]> {
+        let mut segments = Vec::new();
+        for appends in self.appends.values() {
+            segments.extend(appends.chunk_by(|first, second| first.segment == second.segment));
+        }
+        segments
+    }
+
     /// Returns where the last intact frame ends.
     fn add_file(&mut self, file: &'a StoredFile, previous: Option<FileEnd>) -> usize {
         let generation = file.generation;

@@ -230,6 +230,18 @@ fn nothing_is_appended_to_a_segment_that_another_program_has_closed_or_replaced(
 }
 
 #[test]
+fn records_expire_only_if_retention_has_seen_them() {
+    for (next_base, kept) in [(1, vec![1, 2, 3, 4]), (4, vec![1, 2, 3, 4]), (5, vec![])] {
+        let crashed = Crashed::new();
+        crashed.disk.remove(Path::new(SEGMENT)).unwrap();
+        crashed.disk.put(Path::new(&format!("/a/t-0/{next_base:020}.log")), vec![]);
+
+        assert!(crashed.start().unwrap().is_empty());
+        assert_eq!(crashed.kept(), kept, "the log begins at {next_base}");
+    }
+}
+
+#[test]
 fn a_segment_that_cannot_be_read_for_a_while_keeps_its_journal() {
     let crashed = Crashed::new();
     crashed.disk.add_bad_sector(Path::new(SEGMENT), 0..100);
