@@ -16,7 +16,7 @@ use crate::{Admin, Error, disks, options};
 pub const MIN_ISR: &str = "min.insync.replicas";
 
 /// A healthy broker learns of a commit by its next fetch.
-const METADATA_WAIT_MAX: Duration = Duration::from_secs(2);
+const METADATA_WAIT_MAX: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug)]
@@ -60,7 +60,7 @@ impl Stop {
             return Ok(health);
         }
 
-        troubles.extend(self.of_partitions(admin, survey, &hosted).await?);
+        troubles.extend(self.of_partitions(&source, survey, &hosted).await?);
         if survey.is_up(node) {
             troubles.extend(self.of_hidden(admin, survey, partitions).await?);
         } else if survey.unreachable.contains_key(&node) || !hosted.is_empty() {
@@ -119,6 +119,12 @@ impl Stop {
         visible: &[Partition],
     ) -> Result<Vec<Trouble>, Error> {
         let report = reports(admin, &[self.node]).await.into_values().flatten().flatten().next();
+        if report.as_ref().is_some_and(|report| report.hides_topics && !is_current(report, survey))
+        {
+            let detail = format!("broker {} lacks the latest metadata of hidden topics", self.node);
+            return Ok(vec![Trouble::new(Kind::BrokerDown, detail).on(self.node)]);
+        }
+
         let Some(hidden) = report.and_then(|report| report.hidden_partitions) else {
             return disks::check_sees_all(admin, self.node, visible).await.map(|()| Vec::new());
         };
@@ -167,18 +173,25 @@ impl Stop {
     }
 }
 
-/// A broker that has applied what the quorum had committed at the survey, or that cannot say so.
-async fn current_broker(admin: &Admin, survey: &Survey) -> Option<i32> {
-    let committed = survey.quorum.as_ref().map_or(0, |quorum| quorum.state.high_watermark);
-    let is_current = |report: Option<Report>| {
-        report.and_then(|report| report.metadata_end).is_none_or(|end| end >= committed)
-    };
+/// Whether the broker has applied what the quorum had committed at the survey, or cannot say so.
+fn is_current(report: &Report, survey: &Survey) -> bool {
+    let (Some(applied), Some(quorum)) = (report.metadata_end, &survey.quorum) else { return true };
 
+    // A new leader has no high watermark yet, but its log has all that was committed.
+    let ends = survey.voters().iter().map(|voter| voter.log_end_offset);
+    match quorum.state.high_watermark {
+        ..0 => Some(applied) >= ends.max(),
+        committed => applied >= committed,
+    }
+}
+
+async fn current_broker(admin: &Admin, survey: &Survey) -> Option<i32> {
+    let admin = &admin.within(METADATA_WAIT_MAX);
     let up = Vec::from_iter(survey.up());
     let deadline = admin.now().after(METADATA_WAIT_MAX);
     loop {
         for (broker, report) in reports(admin, &up).await {
-            if report.is_ok_and(is_current) {
+            if report.is_ok_and(|report| report.is_none_or(|report| is_current(&report, survey))) {
                 return Some(broker);
             }
         }
