@@ -36,7 +36,10 @@ pub(super) async fn check(cluster: &SecondCluster, prng: &mut Prng) -> Result<bo
     }
 
     let Some(taken) = choose(cluster, selector).await? else { return Ok(true) };
-    if taken.time_ms == meant.time_ms {
+
+    // A loss makes the command list the store, which may have one more point than the catalog.
+    let is_unlisted = taken.number >= listed_end && at.is_none_or(|at| taken.time_ms <= at);
+    if is_unlisted || taken.time_ms == meant.time_ms {
         return Ok(true);
     }
 
