@@ -34,8 +34,8 @@ SCENARIOS = sorted(
     scenarios.SCENARIOS + latency.SCENARIOS + coordinators.SCENARIOS + queues.SCENARIOS + three_nodes.SCENARIOS + keyed.SCENARIOS,
     key=lambda scenario: int(scenario.number.rstrip(string.ascii_lowercase)),
 )
-# What --headline runs, in this order.
-HEADLINE = ["7", "1", "20", "5", "30", "30a", "30b", "30c", "31"]
+# What --headline runs, in this order. Those in which a contestant may fall behind come first.
+HEADLINE = ["30b", "30", "30c", "30a", "5", "31", "7", "1", "20"]
 HEADLINE_WITH_RELAXED = ["5"]
 CHARTED = "30"
 CHART = "latency.svg"
@@ -125,7 +125,8 @@ def main():
         counts = [args.repetitions or (1 if args.quick else scenario.repetitions) for scenario in chosen]
         publishing.check_run(is_forced=args.force or args.quick, commit=machine.commit(), repetitions=min(counts))
     # Before the first page is written, which makes the checkout dirty.
-    facts = {"Command": f"`{shlex.join(['ci/bench/run', *sys.argv[1:]])}`", "Commit": machine.commit()} | machine.facts()
+    facts = {"Command": f"`{shlex.join(['ci/bench/run', *sys.argv[1:]])}`", "Commit": machine.commit()}
+    facts |= {"Binary": machine.binary_version()} | machine.facts()
     facts["Disk"] = machine.disk(args.dir)
     generator.build()
     go_programs.built("load")
@@ -145,6 +146,8 @@ def main():
                 section += f"\n![Latency against partitions, as in the table]({CHART})\n"
             print(f"\n{section}", flush=True)
             measured[scenario.number], sections[scenario.number] = results, section
+            if failed and args.write:
+                break
     finally:
         if cache:
             cache.remove()
@@ -182,7 +185,7 @@ def run(scenario, everyone, args, directory, scale, cache):
             print(f"  {scenario.number} {label}: {time.monotonic() - began:.0f} s", flush=True)
     if scenario.bare and labels:
         runs = [scenario.bare(directory, scale) for _ in range(repetitions)]
-        seen["Bare disk"] = {figure: [figures[figure] for figures in runs] for figure in runs[0]}
+        seen["Bare disk"] = report.by_figure(runs)
     notes = [method(scenario, repetitions, scale)]
     if others_max > machine.OTHERS_SHARE_MAX:
         notes.append(f"The kernel and other processes used up to {others_max:.0%} of the machine meanwhile.")

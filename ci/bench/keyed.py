@@ -16,12 +16,18 @@ from scenarios import FellBehindError, Measured, Scenario, nodes_of
 
 RECORD_BYTES = 1000
 PARTITIONS = (1, 100, 1000, 10_000)
+PARTITIONS_OF_CLUSTER = (1, 1000, 10_000)
 # Three windows span a writeback of Ottla's journal. The figures of the device include that of Kafka's pages.
 WINDOW_SECONDS = 7
 LEAD_IN_SECONDS = 4
 BEHIND_SECONDS_MAX = 2
 # Kafka creates a limited number of partitions by one request.
 CREATED_AT_ONCE = 5000
+
+# Ottla's journal grows with the partitions, once after each start. This load takes it to its full size.
+BURST_PARTITIONS = 1000
+BURST_RATE = 20_000
+BURST_SECONDS = 10
 
 MEGABYTES_TRIED = (12.5, 25, 37.5, 50, 75, 100)
 P99_MS_MAX = 100
@@ -87,6 +93,11 @@ def warm_up(broker: Any, scale: float) -> None:
         window(load, 4 * scale)
 
 
+def burst(broker: Any, scale: float) -> None:
+    with start_load(broker, "load", BURST_PARTITIONS, BURST_RATE) as load:
+        window(load, BURST_SECONDS * scale)
+
+
 def measure(broker: Any, partitions: int, rate: int, seconds: float, windows: int) -> list[Figures]:
     """One load, whose windows are the repetitions. The figures of the device are those of the whole load."""
     series = []
@@ -114,9 +125,14 @@ def measure(broker: Any, partitions: int, rate: int, seconds: float, windows: in
 def against_partitions(rate: int) -> Callable[[Any, float, int], list[Figures]]:
     def run(broker: Any, scale: float, repetitions: int) -> list[Figures]:
         series: list[Figures] = [{} for _ in range(repetitions)]
-        for partitions in PARTITIONS if scale >= 1 else PARTITIONS[:2]:
+        is_single = len(nodes_of(broker)) == 1
+        counts = PARTITIONS if is_single else PARTITIONS_OF_CLUSTER
+
+        for partitions in counts if scale >= 1 else PARTITIONS[:2]:
             if partitions > 1:
                 grow_topic(broker, partitions)
+            if partitions == BURST_PARTITIONS and is_single:
+                burst(broker, scale)
 
             windows = measure(broker, partitions, rate, WINDOW_SECONDS * scale, repetitions)
             for figures, measured in zip(series, windows, strict=True):
@@ -129,6 +145,8 @@ def against_partitions(rate: int) -> Callable[[Any, float, int], list[Figures]]:
 def most_bandwidth(broker: Any, scale: float, repetitions: int) -> list[Figures]:
     """Raises the rate until a window is too slow."""
     grow_topic(broker, 1000)
+    burst(broker, scale)
+
     reached = 0.0
     for megabytes in MEGABYTES_TRIED:
         try:
@@ -146,11 +164,7 @@ def scenario(number: str, title: str, run: Callable[[Any, float, int], list[Figu
     return Scenario(number, title, run, is_series=True, without=("Kafka flush=1",), **usual | more)
 
 
-NOTE = (
-    f"Each row begins with the number of partitions. The repetitions are windows of {WINDOW_SECONDS} s in one load of 1 KB records "
-    "with acks=all. A latency runs from when a record is due until its acknowledgement. The figures of the device are for one copy, "
-    "over the whole load and a sync after it."
-)
+NOTE = "Each row begins with the number of partitions."
 STEPS = f"The rate rises through {', '.join(map(str, MEGABYTES_TRIED))} MB/s, and counts if each window stays below that p99."
 CLUSTER: dict[str, Any] = {"nodes": 3, "settings": {"min.insync.replicas": 2}}
 

@@ -8,6 +8,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +21,7 @@ from scenarios import WARMED, FellBehindError, Measured, Scenario, create, one_p
 Figures = dict[str, float]
 
 RATE = 2000
-SECONDS = 20
+SECONDS = 10
 # A median above this is the length of a queue.
 P50_MS_MAX = 200
 LOADS = (500, 2000, 10_000, 40_000)
@@ -31,6 +32,18 @@ BACKLOG_RECORDS = 600_000
 # A value of 100 B.
 SENT_AT = struct.Struct("d92x")
 STOLEN = "held back by the host, % of a core"
+
+
+@dataclass(frozen=True)
+class Span:
+    """Seconds of the monotonic clock."""
+
+    start: float
+    end: float
+
+    @property
+    def ms(self) -> float:
+        return 1000 * (self.end - self.start)
 
 
 def percentiles(milliseconds: list[float]) -> Figures:
@@ -55,7 +68,7 @@ def produce(address: str, rate: int, count: int) -> None:
     assert producer.flush(60) == 0
 
 
-def measure(broker: Any, rate: int, seconds: int) -> Figures:
+def deliver(broker: Any, rate: int, seconds: int) -> list[Span]:
     """Records of 100 B without a linger. Those of the first second do not count."""
     count = rate * (seconds + 1)
     consumer = Consumer({"bootstrap.servers": broker.address, "group.id": "unused", "enable.auto.commit": False})
@@ -63,18 +76,28 @@ def measure(broker: Any, rate: int, seconds: int) -> Figures:
     consumer.assign([TopicPartition("load", 0, end)])
     producer = multiprocessing.get_context("spawn").Process(target=produce, args=(broker.address, rate, count))
 
-    milliseconds: list[float] = []
-    stolen = stolen_seconds()
+    # Objects would start Python's garbage collector, whose pauses would count as latency.
+    sent: list[float] = []
+    received: list[float] = []
     producer.start()
-    with contextlib.closing(consumer), Measured(broker) as used:
-        while len(milliseconds) < count:
+    with contextlib.closing(consumer):
+        while len(received) < count:
             record = consumer.poll(60)
-            assert record is not None and not record.error(), f"only {len(milliseconds)} of {count} records came"
-            milliseconds.append(1000 * (time.monotonic() - SENT_AT.unpack(record.value() or b"")[0]))
+            assert record is not None and not record.error(), f"only {len(received)} of {count} records came"
+            received.append(time.monotonic())
+            sent += SENT_AT.unpack(record.value() or b"")
     producer.join()
 
-    return percentiles(milliseconds[rate:]) | {
-        "CPU us/message": used.cpu / count * 1e6,
+    return list(map(Span, sent, received))[rate:]
+
+
+def measure(broker: Any, rate: int, seconds: int) -> Figures:
+    stolen = stolen_seconds()
+    with Measured(broker) as used:
+        records = deliver(broker, rate, seconds)
+
+    return percentiles([record.ms for record in records]) | {
+        "CPU us/message": used.cpu / (rate + len(records)) * 1e6,
         STOLEN: 100 * (stolen_seconds() - stolen) / used.seconds,
     }
 
@@ -164,7 +187,7 @@ def scenario(number: str, title: str, run: Callable[[Any, float], Figures], **mo
 BARE = f"{WARMED} The bare loop appends what has arrived at the same rate, and calls fdatasync."
 
 SCENARIOS = [
-    scenario("5", "End-to-end latency, 100 B, 2000/s for 20 s", steady, bare=bare_syncs, note=BARE),
+    scenario("5", f"End-to-end latency, 100 B, {RATE}/s for {SECONDS} s", steady, bare=bare_syncs, note=BARE),
     scenario("5a", "The same, while a consumer reads a backlog from the disk", beside_backlog, prepare=with_backlog),
     scenario(
         "5b",

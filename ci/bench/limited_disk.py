@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from clusters import wait_until
-from power_cuts import run
+from power_cuts import Volume, run
 
 # The base of AWS's gp3.
 OPERATIONS_PER_SECOND = 3000
@@ -34,7 +34,7 @@ def export_command(home: Path) -> list[str]:
 
 
 @contextlib.contextmanager
-def mounted_at(root: Path) -> Iterator[None]:
+def mounted_at(root: Path) -> Iterator[Volume]:
     if not (shutil.which("qemu-storage-daemon") and shutil.which("nbdfuse")):
         raise RuntimeError("the limited disk needs: apt-get install qemu-system-common libnbd-bin fuse3")
 
@@ -60,4 +60,4 @@ def mounted_at(root: Path) -> Iterator[None]:
         run("mount", device, root)
         cleanup.callback(run, "umount", root)
         (root / "lost+found").rmdir()
-        yield
+        yield Volume(Path(device), root)

@@ -21,6 +21,11 @@ def commit():
     return described.stdout.strip()
 
 
+def binary_version() -> str:
+    """OTTLA may name a build of another commit than that of the scripts."""
+    return subprocess.check_output([os.environ["OTTLA"], "--version"], text=True).strip()
+
+
 def facts():
     model = [
         line.split(":")[1].strip()

@@ -32,6 +32,10 @@ def ratio(figure, ours, theirs):
     return f"{number(first / second)}x" if second else "-"
 
 
+def by_figure(repetitions: list[dict[str, float]]) -> dict[str, list[float]]:
+    return {figure: [figures[figure] for figures in repetitions] for figure in repetitions[0]}
+
+
 def table(results):
     """`results`: contestant -> figure -> values of the repetitions."""
     labels = list(results)
@@ -52,6 +56,9 @@ METHOD = """\
 - **Load.** The brokers run in turn, with the same client: franz-go for keyed records, groups, transactions and compaction, librdkafka for the rest.
   The client and all nodes share the machine's cores, so the broker's CPU time says more than the throughput.
 - **The limited disk** is an ext4 on a device with 3,000 operations and 125 MB a second, the base of AWS's gp3. Its emulation shares the cores, too.
+- **Keyed records** have 1 KB and acks=all. Their repetitions are windows of 7 s in one load. A latency runs from when a record is due until its
+  acknowledgement. The figures of the device are for one copy, over the whole load and a sync after it. Before the load of 1,000 partitions,
+  a single node gets 200 MB that are not measured, so Ottla's journal has its full size. It writes more while it grows.
 - **Warm-up.** Each table says what ran in the same process before the measurement.
 - **Figures.** Median [least-most] of the repetitions; a number alone is a single measurement. A ratio above 1x is better for Ottla.
   CPU-s/GB is the broker's CPU seconds for a gigabyte of records, MiB its resident memory, us microseconds.

@@ -8,7 +8,7 @@ from brokers import ROOT
 # The script with a quiet machine, and without builds. It has a process of its own, because other tests have modules of its names.
 SCRIPT = """
 import sys, bench
-bench.machine.commit = lambda: {commit!r}
+bench.machine.commit = bench.machine.binary_version = lambda: {commit!r}
 bench.machine.wait_until_quiet = bench.machine.disk = bench.generator.build = bench.go_programs.built = lambda *_: None
 bench.measure = lambda *_: ([bench.latency.kept_up({{"p50 ms": {p50_ms}}})], 0)
 bench.write = lambda *_: sys.exit("written")
