@@ -29,7 +29,8 @@ use crate::types::partition_map::PartitionMap;
 mod batch_sync;
 pub mod condition;
 pub(crate) mod delays;
-pub(crate) mod disk_errors;
+#[doc(hidden)]
+pub mod disk_errors;
 pub mod error;
 pub mod files;
 pub mod flusher;

@@ -20,6 +20,7 @@ use std::time::Duration;
 use ottla_base::{error, warn};
 
 use crate::directory::LogDirectory;
+use crate::directory::disk_errors::DISK_FULL_RETRY_INTERVAL;
 use crate::directory::flusher::Flushable;
 use crate::directory::name::{LogState, TopicPartition};
 use crate::env::clock::Clock;
@@ -31,7 +32,6 @@ use crate::metadata::image::MetadataImage;
 use crate::metadata::topic::Topic;
 use crate::partition::{Partition, Unavailable};
 use crate::storage::checkpoint::CheckpointOutcome;
-use crate::storage::maintenance::DISK_FULL_RETRY_INTERVAL;
 use crate::storage::replicas::HostedPartition;
 use crate::storage::state::{ReplicaEvent, UndeletedLog};
 use crate::storage::{Change, Storage};

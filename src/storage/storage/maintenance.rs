@@ -9,7 +9,7 @@ use std::time::Duration;
 use ottla_base::{debug, error, warn};
 
 use crate::directory::LogDirectory;
-pub use crate::directory::disk_errors::DISK_FULL_RETRY_INTERVAL;
+use crate::directory::disk_errors::DISK_FULL_RETRY_INTERVAL;
 use crate::env::clock::Clock;
 use crate::env::{Branches, Env};
 use crate::log::write_error::{WriteError, is_disk_full};
