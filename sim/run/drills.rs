@@ -236,6 +236,18 @@ impl Drills {
         self.plan.options_of(0).get(name)?.parse().ok()
     }
 
+    /// Each node may have an interval of its own.
+    async fn wait_for_checkpoints(&self) {
+        let interval_ms = |node| {
+            let options = self.plan.options_of(node);
+            let text = options.get("log.flush.offset.checkpoint.interval.ms");
+            text.and_then(|text| text.parse().ok()).unwrap_or(60_000)
+        };
+
+        let longest: Option<u64> = self.plan.brokers().map(interval_ms).max();
+        self.sleep(longest.expect("each plan has a broker") + 3000).await;
+    }
+
     /// The latest leader of the quorum.
     fn controller(&self) -> usize {
         self.checker.nodes_by_role(&self.plan, ReplicatedLog::Metadata)[0]

@@ -47,8 +47,7 @@ impl Drills {
         }
         self.elect_first_of(&[second, third, former]).await?;
         // Until the recovery points are beyond the uncommitted records.
-        self.sleep(self.option("log.flush.offset.checkpoint.interval.ms").unwrap_or(60_000) + 3000)
-            .await;
+        self.wait_for_checkpoints().await;
         let disk = self.world.disk(former);
         let dir = disk.with_volume(|volume| self.dir_of_log(volume));
         let checkpoint = dir.with_file_name("recovery-point-offset-checkpoint.tmp");
@@ -132,8 +131,7 @@ impl Drills {
     /// The sync of a truncation to the recovery point fails. After a restart no power loss may bring the records back.
     pub(super) async fn failed_truncation_sync(&mut self) -> Outcome {
         let [former, _] = self.diverge().await?;
-        self.sleep(self.option("log.flush.offset.checkpoint.interval.ms").unwrap_or(60_000) + 3000)
-            .await;
+        self.wait_for_checkpoints().await;
         let disk = self.world.disk(former);
         let path = disk.with_volume(|volume| segment_path(&self.dir_of_log(volume), Offset(0)));
         disk.arm(Fault::FailSync, Some(&path), self.prng.fork(1));

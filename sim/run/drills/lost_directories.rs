@@ -46,8 +46,7 @@ impl Drills {
         let [leader, follower] = self.two_brokers();
         self.create(&[leader, follower], &SMALL_SEGMENTS).await?;
         self.fill(leader, 8, 10).await?;
-        self.sleep(self.option("log.flush.offset.checkpoint.interval.ms").unwrap_or(60_000) + 3000)
-            .await;
+        self.wait_for_checkpoints().await;
         let disk = self.world.disk(follower);
         let dir = disk.with_volume(|volume| self.dir_of_log(volume));
         let checkpoint = dir.with_file_name("recovery-point-offset-checkpoint.tmp");
