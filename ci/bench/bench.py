@@ -188,7 +188,7 @@ def run(scenario, everyone, args, directory, scale, cache):
         seen["Bare disk"] = report.by_figure(runs)
     notes = [method(scenario, repetitions, scale)]
     if others_max > machine.OTHERS_SHARE_MAX:
-        notes.append(f"The kernel and other processes used up to {others_max:.0%} of the machine meanwhile.")
+        notes.append(f"Other processes used up to {others_max:.0%} of the machine meanwhile.")
     return {label: figures for label, figures in seen.items() if label not in failures}, notes, failures
 
 

@@ -1,5 +1,6 @@
 """The machine under the benchmark: is it quiet, what does it have, and a page cache that is no longer fresh."""
 
+import contextlib
 import os
 import platform
 import subprocess
@@ -12,8 +13,9 @@ from statistics import median
 from brokers import ROOT, TICKS_PER_SECOND
 
 LOAD_MAX = 0.5
-# The kernel's own threads write back and reclaim.
 OTHERS_SHARE_MAX = 0.1
+# The parent of the kernel's threads.
+KTHREADD = 2
 
 
 def commit():
@@ -108,6 +110,18 @@ class PageCache:
         self.path.unlink()
 
 
+def kernel_thread_ticks() -> int:
+    """These write back and reclaim for the contestants, so they are no disturbance."""
+    ticks = 0
+    for path in Path("/proc").glob("[0-9]*/stat"):
+        # A process may end meanwhile.
+        with contextlib.suppress(OSError):
+            fields = path.read_text().rpartition(")")[2].split()
+            parent, system_ticks = int(fields[1]), int(fields[12])
+            ticks += system_ticks if parent == KTHREADD else 0
+    return ticks
+
+
 class Share:
     """How much of the machine others used while `own` processes worked."""
 
@@ -118,7 +132,7 @@ class Share:
     @staticmethod
     def total():
         fields = [int(n) for n in Path("/proc/stat").read_text().splitlines()[0].split()[1:]]
-        return (sum(fields[:3]) + sum(fields[5:7])) / TICKS_PER_SECOND
+        return (sum(fields[:3]) + sum(fields[5:7]) - kernel_thread_ticks()) / TICKS_PER_SECOND
 
     def of_others(self, own_cpu_seconds):
         took = max(time.monotonic() - self.at, 0.001)
