@@ -1,4 +1,4 @@
-"""The time of a start after a power cut, with 10,000 partitions on the limited disk.
+"""The time of a start after a power cut, with 10,000 partitions.
 
 One start finds a full journal. For the other, the segments are synced and the journal is removed, as a crash left them
 before there was a journal.
@@ -8,6 +8,7 @@ import argparse
 import contextlib
 import tempfile
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +18,7 @@ import limited_disk
 import report
 from clusters import ask, wait_until
 from latency import Figures
-from power_cuts import Volume, run
+from power_cuts import Volume, new_volume, run
 
 PARTITIONS = 10_000
 RATE = 20_000
@@ -53,11 +54,19 @@ def crash_under_load(broker: Any) -> None:
         load.kill()
 
 
-def measure(*, has_journal: bool) -> Figures:
+@contextlib.contextmanager
+def loop_device_at(data: Path) -> Iterator[Volume]:
+    with new_volume("ext4", limited_disk.IMAGE_BYTES) as volume:
+        (volume.root / "data").mkdir()
+        data.symlink_to(volume.root / "data")
+        yield volume
+
+
+def measure(*, has_journal: bool, is_limited: bool) -> Figures:
     with contextlib.ExitStack() as cleanup:
         broker = brokers.make("ottla", tempfile.mkdtemp())
         cleanup.callback(broker.discard)
-        volume: Volume = cleanup.enter_context(limited_disk.mounted_at(broker.data))
+        volume = cleanup.enter_context((limited_disk.mounted_at if is_limited else loop_device_at)(broker.data))
         cleanup.callback(lambda: broker.runs() and broker.kill())
 
         crash_under_load(broker.start())
@@ -77,11 +86,13 @@ def measure(*, has_journal: bool) -> Figures:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--repetitions", type=int, default=3)
+    parser.add_argument("--limited", action="store_true", help="on the limited disk, instead of a plain loop device")
+    args = parser.parse_args()
 
     with_journal, without = [], []
-    for _ in range(parser.parse_args().repetitions):
-        with_journal.append(measure(has_journal=True))
-        without.append(measure(has_journal=False))
+    for _ in range(args.repetitions):
+        with_journal.append(measure(has_journal=True, is_limited=args.limited))
+        without.append(measure(has_journal=False, is_limited=args.limited))
 
     print(report.table({"A full journal": report.by_figure(with_journal), "Synced segments": report.by_figure(without)}))
 

@@ -54,10 +54,10 @@ class Volume:
 
 
 @contextlib.contextmanager
-def new_volume(file_system: str) -> Iterator[Volume]:
+def new_volume(file_system: str, size_bytes: int = IMAGE_BYTES) -> Iterator[Volume]:
     with contextlib.ExitStack() as cleanup:
         home = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="volume-")))
-        run("truncate", f"--size={IMAGE_BYTES}", home / "image")
+        run("truncate", f"--size={size_bytes}", home / "image")
         run(f"mkfs.{file_system}", "-q", home / "image")
 
         volume = Volume(Path(run("losetup", "--find", "--show", home / "image")), home / "root")
