@@ -1,5 +1,6 @@
 """Small records that keys spread over many partitions: the time to the acknowledgement, and what the device writes."""
 
+import contextlib
 import json
 import os
 import subprocess
@@ -9,7 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from clusters import ask, wait_until
+import wire
+from clusters import wait_until
 from coordinators import command
 from latency import Figures
 from scenarios import FellBehindError, Measured, Scenario, nodes_of
@@ -46,6 +48,12 @@ class DeviceWrites:
         devices = {directory.stat().st_dev for directory in directories}
         rows = [Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read_text().split() for device in devices]
         return DeviceWrites(sum(int(row[4]) for row in rows), sum(int(row[6]) * 512 for row in rows))
+
+
+def ask(node: Any, api: str, version: int, body: dict[str, Any]) -> Any:
+    """A broker that creates thousands of logs may answer late."""
+    with contextlib.closing(wire.Connection(node.address, timeout=300)) as connection:
+        return connection.ask(api, version, body)
 
 
 def grow_topic(broker: Any, partitions: int) -> None:

@@ -106,13 +106,13 @@ class Cluster:
 
     def format(self):
         """Kafka's tool takes seconds for a directory, and they differ in two ids only."""
-        new = {id: node for id, node in self.nodes.items() if node.kind == "kafka" and not node.data.exists()}
+        new = {id: node for id, node in self.nodes.items() if node.kind == "kafka" and not any(node.data.glob("*"))}
         for id, node in new.items():
             if node is self.nodes[min(new)]:
                 node.format_options = self.format_options
                 node.format()
                 continue
-            shutil.copytree(self.nodes[min(new)].data, node.data)
+            shutil.copytree(self.nodes[min(new)].data, node.data, dirs_exist_ok=True)
             whose = f"version=1\ncluster.id={brokers.CLUSTER_ID}\nnode.id={id}\ndirectory.id={self.directory_ids[id]}\n"
             (node.data / "meta.properties").write_text(whose)
 
