@@ -35,7 +35,7 @@ SCENARIOS = sorted(
     key=lambda scenario: int(scenario.number.rstrip(string.ascii_lowercase)),
 )
 # What --headline runs, in this order. Those in which a contestant may fall behind come first.
-HEADLINE = ["30b", "30", "30c", "30a", "5", "31", "7", "1", "20"]
+HEADLINE = ["30", "30a", "5", "20", "1", "7", "31", "30b", "30c"]
 HEADLINE_WITH_RELAXED = ["5"]
 CHARTED = "30"
 CHART = "latency.svg"

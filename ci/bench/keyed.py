@@ -22,6 +22,7 @@ PARTITIONS_OF_CLUSTER = (1, 1000, 10_000)
 # Three windows span a writeback of Ottla's journal. The figures of the device include that of Kafka's pages.
 WINDOW_SECONDS = 7
 LEAD_IN_SECONDS = 4
+LEAD_INS_MAX = 6
 BEHIND_SECONDS_MAX = 2
 # Kafka creates a limited number of partitions by one request.
 CREATED_AT_ONCE = 5000
@@ -106,20 +107,36 @@ def burst(broker: Any, scale: float) -> None:
         window(load, BURST_SECONDS * scale)
 
 
+def lead_in(load: subprocess.Popen[str], seconds: float) -> float:
+    """A broker may still be busy with its new logs, and gets some time to catch up. Returns the number of records."""
+    records = 0.0
+    for _ in range(LEAD_INS_MAX):
+        seen = window(load, seconds)
+        records += seen["count"]
+        if seen["behind"] < BEHIND_SECONDS_MAX / 4:
+            break
+    return records
+
+
 def measure(broker: Any, partitions: int, rate: int, seconds: float, windows: int) -> list[Figures]:
     """One load, whose windows are the repetitions. The figures of the device are those of the whole load."""
     series = []
     with start_load(broker, "load", partitions, rate) as load:
         before = DeviceWrites.after_sync(broker)
         window(load, 0)
-        records = window(load, min(seconds, LEAD_IN_SECONDS))["count"]
+        records = lead_in(load, min(seconds, LEAD_IN_SECONDS))
+        was_behind = False
 
         for _ in range(windows):
             with Measured(broker) as used:
                 seen = window(load, seconds)
-            if seen["behind"] > BEHIND_SECONDS_MAX or not seen["count"]:
+
+            # One stall shows in the latencies. A queue is still there after the next window.
+            is_behind = seen["behind"] > BEHIND_SECONDS_MAX
+            if (is_behind and was_behind) or not seen["count"]:
                 raise FellBehindError(f"{seen['behind']:.1f} s behind {rate:,} records a second into {partitions:,} partitions")
 
+            was_behind = is_behind
             records += seen["count"]
             series.append({"p50 ms": seen["p50"] * 1e3, "p99 ms": seen["p99"] * 1e3, "CPU us/record": used.cpu / seen["count"] * 1e6})
 
@@ -168,13 +185,19 @@ def most_bandwidth(broker: Any, scale: float, repetitions: int) -> list[Figures]
 
 
 def scenario(number: str, title: str, run: Callable[[Any, float, int], list[Figures]], **more: Any) -> Scenario:
-    usual: dict[str, Any] = {"prepare": create_topic, "warm_up": warm_up, "warm_up_seconds": 20, "note": NOTE}
-    return Scenario(number, title, run, is_series=True, without=("Kafka flush=1",), **usual | more)
+    usual: dict[str, Any] = {"prepare": create_topic, "warm_up": warm_up, "warm_up_seconds": 20, "note": NOTE, "without": ("Kafka flush=1",)}
+    return Scenario(number, title, run, is_series=True, **usual | more)
 
 
 NOTE = "Each row begins with the number of partitions."
 STEPS = f"The rate rises through {', '.join(map(str, MEGABYTES_TRIED))} MB/s, and counts if each window stays below that p99."
-CLUSTER: dict[str, Any] = {"nodes": 3, "settings": {"min.insync.replicas": 2}}
+CLUSTER: dict[str, Any] = {
+    "nodes": 3,
+    "settings": {"min.insync.replicas": 2},
+    "without": ("Kafka", "Kafka flush=1"),
+    "warm_up_seconds": 0,
+    "note": f"{NOTE} Kafka is left out: on two cores, three of its nodes fell behind with 1,000 partitions on limited disks.",
+}
 
 SCENARIOS = [
     scenario("30", "Keyed records, 5,000/s, on the limited disk", against_partitions(5000), has_limited_disk=True),
