@@ -19,6 +19,7 @@ from scenarios import FellBehindError, Measured, Scenario, nodes_of
 RECORD_BYTES = 1000
 PARTITIONS = (1, 100, 1000, 10_000)
 PARTITIONS_OF_CLUSTER = (1, 1000, 10_000)
+PARTITIONS_OF_KAFKA = (1, 100, 1000)
 # Three windows span a writeback of Ottla's journal. The figures of the device include that of Kafka's pages.
 WINDOW_SECONDS = 7
 LEAD_IN_SECONDS = 4
@@ -152,6 +153,8 @@ def against_partitions(rate: int) -> Callable[[Any, float, int], list[Figures]]:
         series: list[Figures] = [{} for _ in range(repetitions)]
         is_single = len(nodes_of(broker)) == 1
         counts = PARTITIONS if is_single else PARTITIONS_OF_CLUSTER
+        if nodes_of(broker)[0].kind == "kafka":
+            counts = PARTITIONS_OF_KAFKA
 
         for partitions in counts if scale >= 1 else PARTITIONS[:2]:
             if partitions > 1:
@@ -185,11 +188,12 @@ def most_bandwidth(broker: Any, scale: float, repetitions: int) -> list[Figures]
 
 
 def scenario(number: str, title: str, run: Callable[[Any, float, int], list[Figures]], **more: Any) -> Scenario:
-    usual: dict[str, Any] = {"prepare": create_topic, "warm_up": warm_up, "warm_up_seconds": 20, "note": NOTE, "without": ("Kafka flush=1",)}
+    usual: dict[str, Any] = {"prepare": create_topic, "warm_up": warm_up, "warm_up_seconds": 20, "note": SINGLE, "without": ("Kafka flush=1",)}
     return Scenario(number, title, run, is_series=True, **usual | more)
 
 
 NOTE = "Each row begins with the number of partitions."
+SINGLE = f"{NOTE} Kafka stops at 1,000: on two cores, it fell behind with 10,000 partitions on the limited disk."
 STEPS = f"The rate rises through {', '.join(map(str, MEGABYTES_TRIED))} MB/s, and counts if each window stays below that p99."
 CLUSTER: dict[str, Any] = {
     "nodes": 3,

@@ -12,7 +12,6 @@ from statistics import median
 
 from brokers import ROOT, TICKS_PER_SECOND
 
-LOAD_MAX = 0.5
 OTHERS_SHARE_MAX = 0.1
 # The parent of the kernel's threads.
 KTHREADD = 2
@@ -67,13 +66,15 @@ def memory(field):
 
 def wait_until_quiet(force):
     """Neighbours change every figure: refuses to measure beside them."""
+    if force:
+        return
+
     for _ in range(60):
-        if force or os.getloadavg()[0] <= LOAD_MAX:
-            return
+        share = Share()
         time.sleep(5)
-    sys.exit(
-        f"the machine is busy: load {os.getloadavg()[0]:.1f}, at most {LOAD_MAX} wanted (--force measures all the same)"
-    )
+        if (busy := share.of_others(0)) <= OTHERS_SHARE_MAX:
+            return
+    sys.exit(f"the machine is {busy:.0%} busy, at most {OTHERS_SHARE_MAX:.0%} wanted (--force measures all the same)")
 
 
 class PageCache:

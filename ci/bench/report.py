@@ -45,7 +45,7 @@ def table(results):
     for figure in results[labels[0]]:
         cells = [figure, *(spread(results[label][figure]) if figure in results[label] else "" for label in labels)]
         for ours, theirs in pairs:
-            cells.append(ratio(figure, results[ours][figure], results[theirs][figure]))
+            cells.append(ratio(figure, results[ours][figure], results[theirs][figure]) if figure in results[theirs] else "")
         lines.append("| " + " | ".join(cells) + " |")
     return "\n".join(lines)
 
