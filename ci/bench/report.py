@@ -82,7 +82,6 @@ HEADLINES = [
     ("5", "p50 ms", "One partition: median latency from producer to consumer, ms"),
     ("5", "p99 ms", "The same: p99, ms"),
     ("30", "1,000: p50 ms", "Keyed records into 1,000 partitions on a disk with a cloud's limits: median latency, ms"),
-    ("30", "1,000: p99 ms", "The same: p99, ms"),
     ("30", "1,000: device bytes/byte", "The same: bytes written for each byte of records"),
     ("31", "MB/s", "The same: the most MB/s below a p99 of 100 ms"),
     ("7", "at rest MiB", "Memory at rest, MiB"),
