@@ -3,6 +3,7 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::AsRawFd;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -32,6 +33,11 @@ pub struct TokioNet {
 /// The files that may have borrowed descriptors from the share of the connections.
 #[derive(Clone, Debug, Default)]
 struct Borrower(Weak<Files>);
+
+// The public types that hold a borrower were released as unwind safe. It reaches the files only
+// through their atomics and locks.
+impl UnwindSafe for Borrower {}
+impl RefUnwindSafe for Borrower {}
 
 impl Borrower {
     fn on_opened(&self, stream: &TcpStream) {
