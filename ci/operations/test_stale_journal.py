@@ -1,5 +1,6 @@
 """What a start makes of the journals after another program has used the directories of a crashed node."""
 
+import contextlib
 import os
 import tempfile
 
@@ -29,25 +30,77 @@ def write_into_journal(node, partition):
     return segment
 
 
-@pytest.mark.parametrize("has_rolled", [False, True])
-def test_a_roll_in_one_directory_keeps_the_records_of_all_journals_out(request, has_rolled):
-    cluster = sick_disks.TwoDisks(tempfile.mkdtemp(), ["ottla"], options={"replica.high.watermark.checkpoint.interval.ms": 3_600_000})
+def crash_with_two_journals(request, nodes):
+    """Returns the cluster and two segments of node 1, whose last batches only the journals have."""
+    options = {"replica.high.watermark.checkpoint.interval.ms": 3_600_000}
+    cluster = sick_disks.TwoDisks(tempfile.mkdtemp(), ["ottla"] * nodes, options=options)
     request.addfinalizer(cluster.discard)
     node = cluster.start().nodes[1]
-    topic = {"name": "pair", "num_partitions": 2, "replication_factor": 1}
+    assignments = [{"partition_index": index, "broker_ids": [1]} for index in (0, 1)]
+    topic = {"name": "pair", "num_partitions": -1, "replication_factor": -1, "assignments": assignments}
     ask(node, "CreateTopics", 4, {"topics": [topic], "timeout_ms": 30_000})
 
     first, second = sorted(write_into_journal(node, partition) for partition in (0, 1))
     assert first.parents[1] != second.parents[1]
     node.kill()
 
-    # A power loss takes the last batches, and the other program goes on without them.
-    whole = first.stat().st_size
     for segment in (first, second):
         os.truncate(segment, segment.stat().st_size - len(BATCH))
+    return cluster, first, second
+
+
+def roll_as_another_program(segment):
+    segment.with_name(f"{segment.stat().st_size // len(BATCH):020}.log").touch()
+
+
+@pytest.mark.parametrize("has_rolled", [False, True])
+def test_a_roll_in_one_directory_keeps_the_records_of_all_journals_out(request, has_rolled):
+    cluster, first, second = crash_with_two_journals(request, nodes=1)
+    cut = first.stat().st_size
     if has_rolled:
-        second.with_name(f"{second.stat().st_size // len(BATCH):020}.log").touch()
+        roll_as_another_program(second)
 
     cluster.start()
-    assert first.stat().st_size == (whole - len(BATCH) if has_rolled else whole)
-    assert len(list(node.directory.glob("*/pair-*-stray"))) == (2 if has_rolled else 0)
+    assert first.stat().st_size == (cut if has_rolled else cut + len(BATCH))
+    assert len(list(cluster.nodes[1].directory.glob("*/pair-*-stray"))) == (2 if has_rolled else 0)
+
+
+@contextlib.contextmanager
+def unreadable_journal(node):
+    extra = node.directory / f"second/journal-{0:020}"
+    extra.touch()
+    yield
+    extra.unlink()
+
+
+@contextlib.contextmanager
+def dead_disk(node):
+    lock = node.directory / "second/.lock"
+    node.launcher = ["strace", "-D", "-f", "-qq", "-o", "/dev/null", f"--trace-path={lock}", "-e", "inject=openat:error=EIO"]
+    yield
+    node.launcher = []
+
+
+@pytest.mark.parametrize("fault", [unreadable_journal, dead_disk])
+def test_a_stale_journal_does_not_outlast_the_sign_in_another_directory(request, fault):
+    cluster, first, second = crash_with_two_journals(request, nodes=3)
+    cut = second.stat().st_size
+    roll_as_another_program(first)
+
+    with fault(cluster.nodes[1]), pytest.raises(RuntimeError, match="must be set aside together"):
+        cluster.start()
+
+    cluster.start()
+    assert second.stat().st_size == cut
+
+
+def test_a_directory_whose_journal_is_unreadable_keeps_its_own_sign(request):
+    cluster, _, second = crash_with_two_journals(request, nodes=3)
+    cut = second.stat().st_size
+    (second.parents[1] / ".kafka_cleanshutdown").write_text('{"version":0,"brokerEpoch":1}')
+
+    with unreadable_journal(cluster.nodes[1]):
+        cluster.start().nodes[1].stop()
+
+    cluster.start()
+    assert second.stat().st_size == cut

@@ -251,10 +251,18 @@ impl LogDirectories {
             checked => checked?,
         }
         opened.get(&metadata).files.format().await?;
-        replay_all(&opened.directories, copies, may_fail).await?;
+
+        let unopened = failed.iter().find_map(|files| files.failure.as_ref());
+        replay_all(&opened.directories, unopened, copies, may_fail).await?;
         for directory in &opened.directories {
-            opened.clean_shutdowns.push(directory.files.take_clean_shutdown().await?);
+            // An offline directory keeps its journal, and this marker shows that the journal is stale.
+            let shutdown = match directory.flusher.offline() {
+                Some(_) => None,
+                None => directory.files.take_clean_shutdown().await?,
+            };
+            opened.clean_shutdowns.push(shutdown);
         }
+
         for (directory, name) in moved {
             let files = &opened.directories[directory].files;
             let path = files.log_path(&name);

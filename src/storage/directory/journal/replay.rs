@@ -70,38 +70,65 @@ struct StoredJournal {
 }
 
 /// Replays the journals of a node. After an error, a directory that `may_fail` is offline.
+/// `unopened` is the error of a further directory, which has failed before.
 ///
 /// Another program has served all logs of the node without the records of the journals. A part of
 /// them could reopen a transaction that its coordinator has forgotten, so one sign makes all stale.
 pub(crate) async fn replay_all(
     directories: &[Arc<LogDirectory>],
+    unopened: Option<&DirectoryError>,
     copies: Copies,
     may_fail: impl Fn(&Path) -> bool,
 ) -> Result<(), DirectoryError> {
+    let take_offline = |directory: &LogDirectory, error: DirectoryError| {
+        if !may_fail(directory.files.path()) {
+            return Err(error);
+        }
+        directory.flusher.take_offline(io::Error::other(error));
+        Ok(())
+    };
+
+    // The replay of a node's only directory finds the signs itself.
+    let is_alone = directories.len() == 1 && unopened.is_none();
+    let mut failure = unopened.map(ToString::to_string);
     let mut with_sign = Vec::new();
     let mut without_sign = Vec::new();
     for directory in directories {
-        // Each replay examines its own directory again, and reports the errors.
-        match directories.len() > 1 && shows_other_program(directory).await.unwrap_or(false) {
-            true => with_sign.push(directory),
-            false => without_sign.push(directory),
+        let has_sign = if is_alone { Ok(false) } else { shows_other_program(directory).await };
+        match has_sign {
+            Ok(true) => with_sign.push(directory),
+            Ok(false) => without_sign.push(directory),
+            Err(error) => {
+                failure = Some(error.to_string());
+                take_offline(directory, error)?;
+            }
         }
     }
 
-    // The signs are removed last, so that a start after another crash decides the same.
-    let is_stale = !with_sign.is_empty();
-    for directory in without_sign.into_iter().chain(with_sign) {
-        match replay_or_keep(directory, copies, is_stale).await {
-            Err(error) if may_fail(directory.files.path()) => {
-                directory.flusher.take_offline(io::Error::other(error));
-            }
-            replayed => replayed?,
+    if with_sign.is_empty() {
+        for directory in without_sign {
+            replay(directory, copies).await.or_else(|error| take_offline(directory, error))?;
         }
+        return Ok(());
+    }
+
+    // No journal may outlast the signs, or a later start would replay it. So no directory may fail,
+    // and those with a sign come last.
+    if let Some(failure) = failure {
+        let why = format!(
+            "another program has used this node after a crash, so the journals of all its log \
+             directories must be set aside together. Repair the one that has failed, or remove it \
+             from log.dirs for good: {failure}"
+        );
+        return Err(refusal(with_sign[0].files.path(), &why));
+    }
+    for directory in without_sign.into_iter().chain(with_sign) {
+        replay_or_keep(directory, copies, true).await?;
     }
     Ok(())
 }
 
-/// For a node with one log directory.
+/// For a directory whose node has no sign of another program in any other one.
 pub async fn replay(directory: &LogDirectory, copies: Copies) -> Result<(), DirectoryError> {
     replay_or_keep(directory, copies, false).await
 }
