@@ -11,6 +11,7 @@ use super::{Health, reports};
 use crate::cluster::{self, Partition};
 use crate::protocol::messages::describe_cluster_request::DescribeClusterRequest;
 use crate::survey::Survey;
+use crate::types::cold::ColdCollect;
 use crate::{Admin, Error, disks, options};
 
 pub const MIN_ISR: &str = "min.insync.replicas";
@@ -119,7 +120,9 @@ impl Stop {
         visible: &[Partition],
     ) -> Result<Vec<Trouble>, Error> {
         let report = reports(admin, &[self.node]).await.into_values().flatten().flatten().next();
-        if report.as_ref().is_some_and(|report| report.hides_topics && !is_current(report, survey))
+        if report
+            .as_ref()
+            .is_some_and(|report| report.hides_topics && is_behind(report, committed_end(survey)))
         {
             let detail = format!("broker {} lacks the latest metadata of hidden topics", self.node);
             return Ok(vec![Trouble::new(Kind::BrokerDown, detail).on(self.node)]);
@@ -173,16 +176,26 @@ impl Stop {
     }
 }
 
-/// Whether the broker has applied what the quorum had committed at the survey, or cannot say so.
-fn is_current(report: &Report, survey: &Survey) -> bool {
-    let (Some(applied), Some(quorum)) = (report.metadata_end, &survey.quorum) else { return true };
-
-    // A new leader has no high watermark yet, but its log has all that was committed.
-    let ends = survey.voters().iter().map(|voter| voter.log_end_offset);
-    match quorum.state.high_watermark {
-        ..0 => Some(applied) >= ends.max(),
-        committed => applied >= committed,
+/// The end of the metadata that the quorum had committed at the survey.
+fn committed_end(survey: &Survey) -> Option<i64> {
+    match survey.quorum.as_ref()?.state.high_watermark {
+        // A new leader has no high watermark yet, but its log has all that was committed.
+        ..0 => survey.voters().iter().map(|voter| voter.log_end_offset).max(),
+        committed => Some(committed),
     }
+}
+
+/// Whether the broker says that it lacks committed metadata.
+fn is_behind(report: &Report, committed_end: Option<i64>) -> bool {
+    report.metadata_end.is_some() && report.metadata_end < committed_end
+}
+
+/// Kafka and earlier releases do not say how recent their metadata is. Such a broker is taken only
+/// if no other one says it.
+fn choose_current(reports: &BTreeMap<i32, Report>, committed_end: Option<i64>) -> Option<i32> {
+    let needs_proof = reports.values().any(|report| report.metadata_end.is_some());
+    let is_current = |report: &Report| !needs_proof || report.metadata_end >= committed_end;
+    reports.iter().find_map(|(broker, report)| is_current(report).then_some(*broker))
 }
 
 async fn current_broker(admin: &Admin, survey: &Survey) -> Option<i32> {
@@ -190,10 +203,12 @@ async fn current_broker(admin: &Admin, survey: &Survey) -> Option<i32> {
     let up = Vec::from_iter(survey.up());
     let deadline = admin.now().after(METADATA_WAIT_MAX);
     loop {
-        for (broker, report) in reports(admin, &up).await {
-            if report.is_ok_and(|report| report.is_none_or(|report| is_current(&report, survey))) {
-                return Some(broker);
-            }
+        let answered = reports(admin, &up)
+            .await
+            .into_iter()
+            .filter_map(|(broker, report)| Some((broker, report.ok()?.unwrap_or_default())));
+        if let Some(broker) = choose_current(&answered.cold_collect(), committed_end(survey)) {
+            return Some(broker);
         }
 
         if up.is_empty() || admin.now() >= deadline {
@@ -232,6 +247,20 @@ fn outcome(kind: Kind) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_broker_that_cannot_prove_its_metadata_is_taken_only_among_its_like() {
+        let chosen = |ends: &[Option<i64>]| {
+            let reports =
+                ends.iter().map(|&metadata_end| Report { metadata_end, ..Report::default() });
+            choose_current(&(1..).zip(reports).collect(), Some(10))
+        };
+
+        assert_eq!(chosen(&[None, Some(9), Some(10)]), Some(3));
+        assert_eq!(chosen(&[None, Some(9)]), None);
+        assert_eq!(chosen(&[None, None]), Some(1));
+        assert_eq!(chosen(&[]), None);
+    }
 
     #[test]
     fn a_stop_is_weighed_by_the_replicas_that_are_in_sync_and_up() {
