@@ -26,6 +26,12 @@ pub struct Catalog {
     pub end: u64,
 }
 
+struct TimeSearch {
+    found: Option<RestorePoint>,
+    /// The points after `found` and below this number are gone, or were made while a clock was ahead.
+    passed_end: u64,
+}
+
 impl Stored for Catalog {
     const KIND: u8 = b'b';
 
@@ -210,14 +216,37 @@ impl Bucket {
         catalog: Catalog,
         time_ms: i64,
     ) -> Result<Option<RestorePoint>, RemoteError> {
+        Ok(self.search_time(catalog, time_ms).await?.found)
+    }
+
+    /// The first lost points that `point_at` has passed over. Their times are lost with them, so
+    /// one of them may be the last point at or before this time.
+    pub async fn lost_points_at(
+        &self,
+        catalog: Catalog,
+        time_ms: i64,
+    ) -> Result<Range<u64>, RemoteError> {
+        let TimeSearch { mut found, passed_end } = self.search_time(catalog, time_ms).await?;
+        while let Some(point) = found {
+            let lost = self.lost_points_after(catalog, point.id.number).await?;
+            if !lost.is_empty() {
+                return Ok(lost);
+            }
+            found = self.readable_point(&mut (point.id.number + 1..passed_end)).await?;
+        }
+        Ok(Range::default())
+    }
+
+    async fn search_time(&self, catalog: Catalog, time_ms: i64) -> Result<TimeSearch, RemoteError> {
         let mut later = match self.point_before(catalog, catalog.end).await? {
             Some(newest) if newest.id.time_ms > time_ms => newest.id,
-            newest => return Ok(newest),
+            found => return Ok(TimeSearch { found, passed_end: catalog.end }),
         };
 
         let bucket = self.with_one_listing();
         let mut first = catalog.first;
         let mut found = None;
+        let mut passed_end = later.number;
         while first < later.number {
             let middle = first.midpoint(later.number);
             match bucket.point_in_order(middle, later).await? {
@@ -225,11 +254,14 @@ impl Bucket {
                     first = point.id.number + 1;
                     found = Some(point);
                 }
-                Some(point) => later = point.id,
+                Some(point) => {
+                    later = point.id;
+                    passed_end = later.number;
+                }
                 None => later.number = middle,
             }
         }
-        Ok(found)
+        Ok(TimeSearch { found, passed_end })
     }
 
     /// A point from `first` on that is before `later` by its number and its time. Growing steps pass over those that are
@@ -403,6 +435,24 @@ mod tests {
         {
             let found = bucket.point_at(catalog, time_ms).await.unwrap();
             assert_eq!(found.map(|point| point.id.number), expected, "at {time_ms}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_clock_that_was_ahead_hides_no_lost_point() {
+        let dir = tempfile::tempdir().unwrap();
+        let bucket = bucket_in(&dir);
+        for (number, time_ms) in [(0, 0), (1, 10), (2, 9000), (3, 9010), (5, 50), (6, 60)] {
+            let id = PointId { number, time_ms };
+            let point = RestorePoint { id, thinned_from: Some(number), ..RestorePoint::default() };
+            bucket.swap(&point_key(number), &Arc::new(point), None).await.unwrap();
+        }
+
+        let catalog = Catalog { first: 0, end: 7 };
+        assert!(bucket.lost_points_after(catalog, 1).await.unwrap().is_empty());
+        for (time_ms, lost) in [(5, None), (45, Some(4)), (55, None), (65, None)] {
+            let mut found = bucket.lost_points_at(catalog, time_ms).await.unwrap();
+            assert_eq!(found.next(), lost, "at {time_ms}");
         }
     }
 }

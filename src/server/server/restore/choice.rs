@@ -132,7 +132,10 @@ impl Selector {
             return Ok(None);
         }
 
-        points.lost_after(found.number).await
+        match self.at {
+            Some(at) => Ok(lost_points(points.bucket.lost_points_at(points.catalog, at).await?)),
+            None => points.lost_after(found.number).await,
+        }
     }
 
     /// For a restore. It refuses each step back, and names the points to choose from.
