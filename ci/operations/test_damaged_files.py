@@ -80,6 +80,10 @@ def fill(node, replicas):
 
     trimmed = [{"name": "t", "partitions": [{"partition_index": 0, "offset": START}]}]
     checked(ask(node, "DeleteRecords", 1, {"topics": trimmed, "timeout_ms": 30_000})["topics"][0]["partitions"][0])
+    commit_offset(node)
+
+
+def commit_offset(node):
     offsets = [{"name": "t", "partitions": [{"partition_index": 0, "committed_offset": GROUP_OFFSET}]}]
     commit = {"group_id": "g", "generation_id_or_member_epoch": -1, "topics": offsets}
     wait_until(lambda: ask(node, "OffsetCommit", 5, commit)["topics"][0]["partitions"][0]["error_code"] == 0)
@@ -155,9 +159,24 @@ def test_each_file_is_of_a_kind_that_is_swept(stored):
     assert [name for name in names if not any(fnmatch(name, pattern) for pattern in KINDS.values())] == []
 
 
+def crash_with_journal(node):
+    """A clean stop leaves no journal."""
+
+    def has_journaled_commit():
+        commit_offset(node)
+        return any(b"__consumer_offsets" in file.read_bytes() for file in node.data.glob("journal-*"))
+
+    node.start()
+    wait_until(has_journaled_commit)
+    node.kill()
+
+
 @pytest.mark.parametrize("damage", DAMAGES)
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_start_answers_rightly_or_names_the_file(node, kind, damage):
+    if kind.startswith("Journal"):
+        crash_with_journal(node)
+
     folders = ["__cluster_metadata-0"] if kind == "MetadataSegment" else ["t-0", "compacted-0", ".", "__cluster_metadata-0"]
     file = next(file for folder in folders for file in sorted((node.data / folder).glob(KINDS[kind])))
     DAMAGES[damage](file)
