@@ -299,7 +299,7 @@ fn info(start: &StartupConfig, json: bool) -> Result<(), Failure> {
     }
     if let Some(properties) = first {
         let text = properties.render();
-        let pairs: Vec<&str> = text.lines().collect();
+        let pairs: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
         output.text(&format!("Found metadata: {{{}}}\n", pairs.join(", ")))?;
     }
     if problems.is_empty() { Ok(()) } else { Err(Failure::Problems(problems)) }
