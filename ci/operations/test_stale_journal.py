@@ -94,13 +94,19 @@ def test_a_stale_journal_does_not_outlast_the_sign_in_another_directory(request,
     assert second.stat().st_size == cut
 
 
-def test_a_directory_whose_journal_is_unreadable_keeps_its_own_sign(request):
-    cluster, _, second = crash_with_two_journals(request, nodes=3)
+def test_the_sign_in_an_offline_directory_stays_and_spares_the_journals_of_later_runs(request):
+    cluster, first, second = crash_with_two_journals(request, nodes=3)
+    node = cluster.nodes[1]
     cut = second.stat().st_size
     (second.parents[1] / ".kafka_cleanshutdown").write_text('{"version":0,"brokerEpoch":1}')
 
-    with unreadable_journal(cluster.nodes[1]):
-        cluster.start().nodes[1].stop()
+    with unreadable_journal(node):
+        cluster.start()
+        write_into_journal(node, int(first.parent.name.removeprefix("pair-")))
+        node.kill()
+    whole = first.stat().st_size
+    os.truncate(first, whole - len(BATCH))
 
     cluster.start()
     assert second.stat().st_size == cut
+    assert first.stat().st_size == whole

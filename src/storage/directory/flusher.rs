@@ -124,6 +124,7 @@ struct Shared {
     queue: Mutex<Queue>,
     /// The file that takes the next frame. The lock is held during each flush through the journal.
     journal: tokio::sync::Mutex<Option<JournalFile>>,
+    first_generation: OnceLock<u64>,
     /// Wakes the loop when it waits.
     work: Notify,
     offline: OnceLock<Arc<DirectoryOffline>>,
@@ -213,6 +214,7 @@ impl Flusher {
                 phase: Phase::Running,
             }),
             journal: tokio::sync::Mutex::default(),
+            first_generation: OnceLock::new(),
             work: Notify::new(),
             offline: OnceLock::new(),
             changed: Notify::new(),

@@ -19,7 +19,9 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use crate::env::Env;
 use crate::env::disk::Disk;
+use crate::env::erased::DynEnv;
 use crate::env::erased::disk::DynDisk;
 
 pub(super) mod file;
@@ -37,6 +39,15 @@ const FILE_PREFIX: &str = "journal-";
 
 /// More generations than one process can use.
 const GENERATIONS_MAX: u64 = 1 << 40;
+
+/// The directories of a node share it, so generations show which journals one run has written.
+pub(super) fn first_generation(env: &DynEnv) -> u64 {
+    env.random_u64() >> 1
+}
+
+fn is_same_run(generation: u64, other: u64) -> bool {
+    generation.abs_diff(other) < GENERATIONS_MAX
+}
 
 /// The generation in the name of a file of the journal.
 pub fn generation_of(name: &str) -> Option<u64> {

@@ -15,6 +15,7 @@ use crate::config::builder::ExpectedCluster;
 use crate::directory::LogDirectory;
 use crate::directory::error::{DirectoryError, io_error};
 use crate::directory::files::{CleanShutdown, DirectoryFiles, FoundLog, read_text};
+use crate::directory::journal;
 use crate::directory::journal::replay::replay_all;
 use crate::directory::name::{LogState, METADATA_LOG, METADATA_TOPIC, TopicPartition};
 use crate::directory::open::{Owner, open_all, open_some};
@@ -254,6 +255,11 @@ impl LogDirectories {
 
         let unopened = failed.iter().find_map(|files| files.failure.as_ref());
         replay_all(&opened.directories, unopened, copies, may_fail).await?;
+        if opened.directories.len() > 1 {
+            let generation = journal::first_generation(env);
+            opened.directories.iter().for_each(|each| each.flusher.begin_journal_at(generation));
+        }
+
         for directory in &opened.directories {
             // An offline directory keeps its journal, and this marker shows that the journal is stale.
             let shutdown = match directory.flusher.offline() {

@@ -31,6 +31,11 @@ const SYNCED_IN_A_HURRY: usize = 48;
 type Outcome = Result<(), Arc<DirectoryOffline>>;
 
 impl Flusher {
+    /// Without this call, the directory draws a generation of its own.
+    pub(crate) fn begin_journal_at(&self, generation: u64) {
+        self.shared.first_generation.set(generation).expect("no partition was flushed yet");
+    }
+
     /// Whether small appends were flushed lately. A burst of other writes would delay the next ones.
     pub(crate) fn is_journal_in_use(&self) -> bool {
         !self.shared.queue().journaled.is_empty()
@@ -88,7 +93,8 @@ impl Flusher {
 
     async fn run_journal(&self) -> Outcome {
         let shared = &self.shared;
-        let mut oldest = shared.env.random_u64() >> 1;
+        let mut oldest =
+            *shared.first_generation.get_or_init(|| journal::first_generation(&shared.env));
 
         if let Some(mut spare) = self.create_journal(oldest).await {
             while self.wait_for_switch().await? {

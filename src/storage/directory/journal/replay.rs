@@ -16,7 +16,7 @@ use super::file::GROWTH_BYTES_MAX;
 use super::frame::Append;
 use super::scan::{Contents, Damage, ForeignFile, StoredFile, scan};
 use super::segment_replay::{read_readable, runs};
-use super::{MARKER, file_path, generations, parse_marker};
+use super::{MARKER, file_path, generations, is_same_run, parse_marker};
 use crate::directory::LogDirectory;
 use crate::directory::batch_sync::sync_batch;
 use crate::directory::error::{DirectoryError, io_error};
@@ -73,7 +73,8 @@ struct StoredJournal {
 /// `unopened` is the error of a further directory, which has failed before.
 ///
 /// Another program has served all logs of the node without the records of the journals. A part of
-/// them could reopen a transaction that its coordinator has forgotten, so one sign makes all stale.
+/// them could reopen a transaction that its coordinator has forgotten, so one sign makes all journals
+/// of the same run stale. A directory that was offline may have the journal of an earlier run.
 pub(crate) async fn replay_all(
     directories: &[Arc<LogDirectory>],
     unopened: Option<&DirectoryError>,
@@ -91,13 +92,17 @@ pub(crate) async fn replay_all(
     // The replay of a node's only directory finds the signs itself.
     let is_alone = directories.len() == 1 && unopened.is_none();
     let mut failure = unopened.map(ToString::to_string);
+    let mut stale_runs = Vec::new();
     let mut with_sign = Vec::new();
     let mut without_sign = Vec::new();
     for directory in directories {
-        let has_sign = if is_alone { Ok(false) } else { shows_other_program(directory).await };
-        match has_sign {
-            Ok(true) => with_sign.push(directory),
-            Ok(false) => without_sign.push(directory),
+        let found = if is_alone { Ok(None) } else { stale_run_in(directory).await };
+        match found {
+            Ok(Some(run)) => {
+                stale_runs.push(run);
+                with_sign.push(directory);
+            }
+            Ok(None) => without_sign.push(directory),
             Err(error) => {
                 failure = Some(error.to_string());
                 take_offline(directory, error)?;
@@ -123,25 +128,29 @@ pub(crate) async fn replay_all(
         return Err(refusal(with_sign[0].files.path(), &why));
     }
     for directory in without_sign.into_iter().chain(with_sign) {
-        replay_or_keep(directory, copies, true).await?;
+        replay_or_keep(directory, copies, &stale_runs).await?;
     }
     Ok(())
 }
 
 /// For a directory whose node has no sign of another program in any other one.
 pub async fn replay(directory: &LogDirectory, copies: Copies) -> Result<(), DirectoryError> {
-    replay_or_keep(directory, copies, false).await
+    replay_or_keep(directory, copies, &[]).await
 }
 
-async fn shows_other_program(directory: &LogDirectory) -> Result<bool, DirectoryError> {
-    let Some(journal) = StoredJournal::read(directory).await? else { return Ok(false) };
-    Replay::of(directory, &journal).finds_other_program(&journal.scan(directory)?).await
+/// The run of the directory's journal, if the directory has a sign of another program.
+async fn stale_run_in(directory: &LogDirectory) -> Result<Option<u64>, DirectoryError> {
+    let Some(journal) = StoredJournal::read(directory).await? else { return Ok(None) };
+
+    let contents = journal.scan(directory)?;
+    let has_sign = Replay::of(directory, &journal).finds_other_program(&contents).await?;
+    Ok(has_sign.then(|| journal.run()))
 }
 
 async fn replay_or_keep(
     directory: &LogDirectory,
     copies: Copies,
-    is_stale: bool,
+    stale_runs: &[u64],
 ) -> Result<(), DirectoryError> {
     let disk = directory.files.disk();
     let path = directory.files.path();
@@ -158,7 +167,7 @@ async fn replay_or_keep(
     }
 
     let mut replay = Replay::of(directory, &journal);
-    replay.is_stale = is_stale
+    replay.is_stale = stale_runs.iter().any(|&run| is_same_run(run, journal.run()))
         || matches!(contents.damage, Some(Damage::Outdated { .. }))
         || replay.finds_other_program(&contents).await?;
 
@@ -191,6 +200,11 @@ impl StoredJournal {
         let marker_text = atomic_write::read(disk, &marker).await.ok().flatten();
         let expected = marker_text.as_deref().and_then(parse_marker).unwrap_or(0..u64::MAX);
         Ok(Some(StoredJournal { generations, files, is_marked, expected }))
+    }
+
+    /// Any generation of the run that has written this journal.
+    fn run(&self) -> u64 {
+        self.generations.first().copied().unwrap_or(self.expected.start)
     }
 
     fn scan(&self, directory: &LogDirectory) -> Result<Contents<'_>, DirectoryError> {
