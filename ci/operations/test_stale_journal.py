@@ -74,11 +74,14 @@ def unreadable_journal(node):
 
 
 @contextlib.contextmanager
-def dead_disk(node):
-    lock = node.directory / "second/.lock"
-    node.launcher = ["strace", "-D", "-f", "-qq", "-o", "/dev/null", f"--trace-path={lock}", "-e", "inject=openat:error=EIO"]
+def failing_at_start(node, calls, file):
+    node.launcher = ["strace", "-D", "-f", "-qq", "-o", "/dev/null", f"--trace-path={file}", "-e", f"inject={calls}:error=EIO"]
     yield
     node.launcher = []
+
+
+def dead_disk(node):
+    return failing_at_start(node, "openat", node.directory / "second/.lock")
 
 
 @pytest.mark.parametrize("fault", [unreadable_journal, dead_disk])
@@ -110,3 +113,21 @@ def test_the_sign_in_an_offline_directory_stays_and_spares_the_journals_of_later
     cluster.start()
     assert second.stat().st_size == cut
     assert first.stat().st_size == whole
+
+
+@pytest.mark.parametrize("step", range(3))
+def test_a_stale_journal_stays_stale_while_it_is_removed(request, step):
+    cluster, first, _ = crash_with_two_journals(request, nodes=1)
+    node = cluster.nodes[1]
+    cut = first.stat().st_size
+    roll_as_another_program(first)
+
+    files = [*sorted(node.data.glob("journal-*")), node.data / "unsynced-segments"]
+    with failing_at_start(node, "/^unlink", files[step]), pytest.raises(RuntimeError, match="remove the journal"):
+        cluster.start()
+
+    # The entries that show a sign may have been in the file that is gone.
+    max(first.parent.glob("*.log")).unlink()
+    cluster.start()
+    assert first.stat().st_size == cut
+    assert not any(file.exists() for file in files[:2])

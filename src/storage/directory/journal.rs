@@ -23,6 +23,7 @@ use crate::env::Env;
 use crate::env::disk::Disk;
 use crate::env::erased::DynEnv;
 use crate::env::erased::disk::DynDisk;
+use crate::log::atomic_write::write_atomically;
 
 pub(super) mod file;
 pub mod frame;
@@ -34,6 +35,9 @@ mod segment_replay;
 /// While this file exists, the segments may lack acknowledged records. Without it, a journal that
 /// was removed would look like none.
 pub const MARKER: &str = "unsynced-segments";
+
+/// The marker of a stale journal that is being removed.
+const SET_ASIDE_TEXT: &[u8] = b"The files journal-* are stale, and their records were set aside.\n";
 
 const FILE_PREFIX: &str = "journal-";
 
@@ -92,9 +96,22 @@ pub(super) async fn remove(
     assert!(generations.is_sorted(), "the oldest file goes first");
     let files = generations.iter().map(|&generation| file_path(directory, generation));
     let paths: Vec<PathBuf> = [directory.join(MARKER)].into_iter().chain(files).collect();
+    remove_in_order(disk, directory, &paths).await
+}
 
+/// What is left of a stale journal may not look stale. So the marker says it, and goes last.
+async fn remove_stale(disk: &DynDisk, directory: &Path, generations: &[u64]) -> io::Result<()> {
+    let marker = directory.join(MARKER);
+    write_atomically(disk, &marker, SET_ASIDE_TEXT).await.map_err(io::Error::other)?;
+
+    let files = generations.iter().map(|&generation| file_path(directory, generation));
+    let paths: Vec<PathBuf> = files.chain([marker]).collect();
+    remove_in_order(disk, directory, &paths).await
+}
+
+async fn remove_in_order(disk: &DynDisk, directory: &Path, paths: &[PathBuf]) -> io::Result<()> {
     for path in paths {
-        match disk.remove(&path) {
+        match disk.remove(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             removed => removed?,
         }

@@ -3,7 +3,8 @@
 //! | Durable step | A start after it |
 //! |---|---|
 //! | 1. Each batch is in its segment, or in a `-stray` directory if it does not fit there | replays again |
-//! | 2. The journal is removed | recovers the logs |
+//! | 2. If the journal is stale, its marker says so | goes on with step 3 |
+//! | 3. The journal is removed | recovers the logs |
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -16,7 +17,7 @@ use super::file::GROWTH_BYTES_MAX;
 use super::frame::Append;
 use super::scan::{Contents, Damage, ForeignFile, StoredFile, scan};
 use super::segment_replay::{read_readable, runs};
-use super::{MARKER, file_path, generations, is_same_run, parse_marker};
+use super::{MARKER, SET_ASIDE_TEXT, file_path, generations, is_same_run, parse_marker};
 use crate::directory::LogDirectory;
 use crate::directory::batch_sync::sync_batch;
 use crate::directory::error::{DirectoryError, io_error};
@@ -65,6 +66,8 @@ struct StoredJournal {
     generations: Vec<u64>,
     files: Vec<StoredFile>,
     is_marked: bool,
+    /// An earlier start was interrupted while it removed this journal as stale.
+    is_set_aside: bool,
     /// The generations of the process that has written the marker.
     expected: Range<u64>,
 }
@@ -155,6 +158,9 @@ async fn replay_or_keep(
     let disk = directory.files.disk();
     let path = directory.files.path();
     let Some(journal) = StoredJournal::read(directory).await? else { return Ok(()) };
+    if journal.is_set_aside {
+        return journal.remove(directory, true).await;
+    }
     let contents = journal.scan(directory)?;
 
     // Without the marker, the journal was being created or removed, or the operator accepts a loss.
@@ -178,9 +184,7 @@ async fn replay_or_keep(
     written.into_iter().flatten().for_each(|file| batch.add_file(file));
     sync_batch(disk, path, &batch).await.map_err(io_error("sync the segments in", path))?;
 
-    super::remove(disk, path, &journal.generations)
-        .await
-        .map_err(io_error("remove the journal of", path))?;
+    journal.remove(directory, replay.is_stale).await?;
     info!(directory = %path.display(), segments = segments.len(), "journal replayed");
     Ok(())
 }
@@ -199,7 +203,19 @@ impl StoredJournal {
         let files = read_files(disk, path, &generations, is_marked).await?;
         let marker_text = atomic_write::read(disk, &marker).await.ok().flatten();
         let expected = marker_text.as_deref().and_then(parse_marker).unwrap_or(0..u64::MAX);
-        Ok(Some(StoredJournal { generations, files, is_marked, expected }))
+        let is_set_aside = marker_text.as_deref() == Some(SET_ASIDE_TEXT);
+        Ok(Some(StoredJournal { generations, files, is_marked, is_set_aside, expected }))
+    }
+
+    async fn remove(&self, directory: &LogDirectory, is_stale: bool) -> Result<(), DirectoryError> {
+        let disk = directory.files.disk();
+        let path = directory.files.path();
+
+        let removed = match is_stale {
+            true => super::remove_stale(disk, path, &self.generations).await,
+            false => super::remove(disk, path, &self.generations).await,
+        };
+        removed.map_err(io_error("remove the journal of", path))
     }
 
     /// Any generation of the run that has written this journal.
