@@ -7,7 +7,7 @@ import tempfile
 import pytest
 import sick_disks
 from batches import batch
-from clusters import ask, wait_until
+from clusters import ask, random_id, wait_until
 
 BATCH = batch([b"x"])
 
@@ -19,7 +19,7 @@ def write(node, partition):
 
 
 def write_into_journal(node, partition):
-    """Returns the segment, whose last batch is in the journal."""
+    """Returns the segment, whose last two batches are in the journal."""
     wait_until(lambda: write(node, partition))
     [segment] = node.directory.glob(f"*/pair-{partition}/*.log")
 
@@ -27,6 +27,7 @@ def write_into_journal(node, partition):
         return any(b"pair-" in file.read_bytes() for file in segment.parents[1].glob("journal-*"))
 
     wait_until(lambda: write(node, partition) and is_journaled())
+    assert write(node, partition)
     return segment
 
 
@@ -131,3 +132,20 @@ def test_a_stale_journal_stays_stale_while_it_is_removed(request, step):
     cluster.start()
     assert first.stat().st_size == cut
     assert not any(file.exists() for file in files[:2])
+
+
+def test_a_new_topic_behind_a_corrupt_void_is_no_sign(request):
+    cluster, first, second = crash_with_two_journals(request, nodes=1)
+    whole = first.stat().st_size + len(BATCH)
+
+    journal = min(second.parents[1].glob("journal-*"))
+    content = bytearray(journal.read_bytes())
+    content[content.rindex(b"pair-")] ^= 1
+    journal.write_bytes(content)
+
+    second.with_name("partition.metadata").write_text(f"version: 0\ntopic_id: {random_id()}")
+    os.truncate(second, second.stat().st_size - len(BATCH))
+    roll_as_another_program(second)
+
+    cluster.start()
+    assert first.stat().st_size == whole

@@ -335,13 +335,25 @@ impl Replay<'_> {
         }
 
         let segments = contents.by_segment();
-        let met = try_each(&segments, |appends| self.meets_other_records(appends)).await?;
+        let met =
+            try_each(&segments, |appends| self.meets_other_records(appends, contents)).await?;
         Ok(met.contains(&true))
     }
 
     /// Whether another program has written where these appends to one segment belong.
-    async fn meets_other_records(&self, appends: &[Append<'_>]) -> Result<bool, DirectoryError> {
+    async fn meets_other_records(
+        &self,
+        appends: &[Append<'_>],
+        contents: &Contents<'_>,
+    ) -> Result<bool, DirectoryError> {
         let name = self.name_of(&appends[0])?;
+
+        // A corrupt last frame may be the void of a topic that we have deleted and created again.
+        let (topic, _) = appends[0].log;
+        if contents.has_invalid_frame && self.has_other_topic(&name, topic).await {
+            return Ok(false);
+        }
+
         let path = self.path_of(&name, appends[0].segment);
         if self.has_rolled_within(&name, appends).map_err(io_error("look beside", &path))? {
             return Ok(true);
@@ -433,8 +445,7 @@ impl Replay<'_> {
         topic: TopicId,
         base: Offset,
     ) -> io::Result<Target> {
-        let dir = self.directory.files.log_path(name);
-        if self.topic_in(&dir).await.is_some_and(|found| found != topic) {
+        if self.has_other_topic(name, topic).await {
             return Ok(Target::Missing);
         }
 
@@ -451,6 +462,11 @@ impl Replay<'_> {
         let start = self.directory.startup_offsets(name).unwrap_or_default().recovery_point;
         let end = bases.get(at + 1).copied().unwrap_or(Offset(i64::MAX));
         Ok(Target::Found(if self.is_stale { NO_OFFSETS } else { start..end }))
+    }
+
+    async fn has_other_topic(&self, name: &TopicPartition, topic: TopicId) -> bool {
+        let dir = self.directory.files.log_path(name);
+        self.topic_in(&dir).await.is_some_and(|found| found != topic)
     }
 
     /// `None` if the file is damaged, which the recovery of the log deals with.
