@@ -11,8 +11,7 @@ use super::{Health, reports};
 use crate::cluster::{self, Partition};
 use crate::protocol::messages::describe_cluster_request::DescribeClusterRequest;
 use crate::survey::Survey;
-use crate::types::cold::ColdCollect;
-use crate::{Admin, Error, disks, options};
+use crate::{Admin, Error, Responses, disks, options};
 
 pub const MIN_ISR: &str = "min.insync.replicas";
 
@@ -191,11 +190,16 @@ fn is_behind(report: &Report, committed_end: Option<i64>) -> bool {
 }
 
 /// Kafka and earlier releases do not say how recent their metadata is. Such a broker is taken only
-/// if no other one says it.
-fn choose_current(reports: &BTreeMap<i32, Report>, committed_end: Option<i64>) -> Option<i32> {
-    let needs_proof = reports.values().any(|report| report.metadata_end.is_some());
-    let is_current = |report: &Report| !needs_proof || report.metadata_end >= committed_end;
-    reports.iter().find_map(|(broker, report)| is_current(report).then_some(*broker))
+/// if all others are known to be like it.
+fn choose_current(reports: &Responses<Option<Report>>, committed_end: Option<i64>) -> Option<i32> {
+    let end_of = |report: &Option<Report>| report.as_ref()?.metadata_end;
+    let is_unprovable =
+        reports.values().all(|report| report.as_ref().is_ok_and(|report| end_of(report).is_none()));
+
+    let is_current = |report: &Option<Report>| is_unprovable || end_of(report) >= committed_end;
+    reports
+        .iter()
+        .find_map(|(broker, report)| report.as_ref().is_ok_and(is_current).then_some(*broker))
 }
 
 async fn current_broker(admin: &Admin, survey: &Survey) -> Option<i32> {
@@ -203,11 +207,7 @@ async fn current_broker(admin: &Admin, survey: &Survey) -> Option<i32> {
     let up = Vec::from_iter(survey.up());
     let deadline = admin.now().after(METADATA_WAIT_MAX);
     loop {
-        let answered = reports(admin, &up)
-            .await
-            .into_iter()
-            .filter_map(|(broker, report)| Some((broker, report.ok()?.unwrap_or_default())));
-        if let Some(broker) = choose_current(&answered.cold_collect(), committed_end(survey)) {
+        if let Some(broker) = choose_current(&reports(admin, &up).await, committed_end(survey)) {
             return Some(broker);
         }
 
@@ -250,16 +250,16 @@ mod tests {
 
     #[test]
     fn a_broker_that_cannot_prove_its_metadata_is_taken_only_among_its_like() {
-        let chosen = |ends: &[Option<i64>]| {
-            let reports =
-                ends.iter().map(|&metadata_end| Report { metadata_end, ..Report::default() });
-            choose_current(&(1..).zip(reports).collect(), Some(10))
-        };
+        let at = |end| Ok(Some(Report { metadata_end: Some(end), ..Report::default() }));
+        let earlier_release = || Ok(Some(Report::default()));
+        let kafka = || Ok(None);
+        let failed = Err(Error::NotFound(String::new()));
+        let chosen = |reports: Vec<_>| choose_current(&(1..).zip(reports).collect(), Some(10));
 
-        assert_eq!(chosen(&[None, Some(9), Some(10)]), Some(3));
-        assert_eq!(chosen(&[None, Some(9)]), None);
-        assert_eq!(chosen(&[None, None]), Some(1));
-        assert_eq!(chosen(&[]), None);
+        assert_eq!(chosen(vec![earlier_release(), at(9), at(10)]), Some(3));
+        assert_eq!(chosen(vec![kafka(), at(9)]), None);
+        assert_eq!(chosen(vec![kafka(), failed]), None);
+        assert_eq!(chosen(vec![kafka(), earlier_release()]), Some(1));
     }
 
     #[test]
