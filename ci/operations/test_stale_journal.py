@@ -149,3 +149,8 @@ def test_a_new_topic_behind_a_corrupt_void_is_no_sign(request):
 
     cluster.start()
     assert first.stat().st_size == whole
+
+
+def test_no_file_of_a_journal_has_the_name_of_another(request):
+    cluster, _, _ = crash_with_two_journals(request, nodes=1)
+    assert len({file.name for file in cluster.nodes[1].directory.glob("*/journal-*")}) == 4

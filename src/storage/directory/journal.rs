@@ -18,7 +18,9 @@
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use super::LogDirectory;
 use crate::env::Env;
 use crate::env::disk::Disk;
 use crate::env::erased::DynEnv;
@@ -44,9 +46,22 @@ const FILE_PREFIX: &str = "journal-";
 /// More generations than one process can use.
 const GENERATIONS_MAX: u64 = 1 << 40;
 
-/// The directories of a node share it, so generations show which journals one run has written.
 pub(super) fn first_generation(env: &DynEnv) -> u64 {
     env.random_u64() >> 1
+}
+
+/// The directories of a node begin at nearby generations, which show that one run has written their
+/// journals. The names of their files still differ, so a misplaced one overwrites no other.
+pub(super) fn begin_run(env: &DynEnv, directories: &[Arc<LogDirectory>]) {
+    if directories.len() < 2 {
+        return;
+    }
+
+    let first = first_generation(env);
+    let distance = GENERATIONS_MAX / directories.len() as u64;
+    for (index, directory) in (0..).zip(directories) {
+        directory.flusher.begin_journal_at(first + index * distance);
+    }
 }
 
 fn is_same_run(generation: u64, other: u64) -> bool {

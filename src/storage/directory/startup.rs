@@ -255,10 +255,7 @@ impl LogDirectories {
 
         let unopened = failed.iter().find_map(|files| files.failure.as_ref());
         replay_all(&opened.directories, unopened, copies, may_fail).await?;
-        if opened.directories.len() > 1 {
-            let generation = journal::first_generation(env);
-            opened.directories.iter().for_each(|each| each.flusher.begin_journal_at(generation));
-        }
+        journal::begin_run(env, &opened.directories);
 
         for directory in &opened.directories {
             // An offline directory keeps its journal, and this marker shows that the journal is stale.
