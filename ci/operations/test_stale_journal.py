@@ -43,6 +43,7 @@ def crash_with_two_journals(request, nodes):
 
     first, second = sorted(write_into_journal(node, partition) for partition in (0, 1))
     assert first.parents[1] != second.parents[1]
+    wait_until((node.data / ".ottla-reserve-31").exists)
     node.kill()
 
     for segment in (first, second):
@@ -75,8 +76,8 @@ def unreadable_journal(node):
 
 
 @contextlib.contextmanager
-def failing_at_start(node, calls, file):
-    node.launcher = ["strace", "-D", "-f", "-qq", "-o", "/dev/null", f"--trace-path={file}", "-e", f"inject={calls}:error=EIO"]
+def failing_at_start(node, calls, file, error="EIO"):
+    node.launcher = ["strace", "-D", "-f", "-qq", "-o", "/dev/null", f"--trace-path={file}", "-e", f"inject={calls}:error={error}"]
     yield
     node.launcher = []
 
@@ -154,3 +155,14 @@ def test_a_new_topic_behind_a_corrupt_void_is_no_sign(request):
 def test_no_file_of_a_journal_has_the_name_of_another(request):
     cluster, _, _ = crash_with_two_journals(request, nodes=1)
     assert len({file.name for file in cluster.nodes[1].directory.glob("*/journal-*")}) == 4
+
+
+def test_the_reserve_lets_a_full_disk_remove_a_stale_journal(request):
+    cluster, first, _ = crash_with_two_journals(request, nodes=1)
+    node = cluster.nodes[1]
+    stale = min(node.data.glob("journal-*"))
+    roll_as_another_program(first)
+
+    with failing_at_start(node, "/^pwrite", node.data / "unsynced-segments.tmp", "ENOSPC:when=1"):
+        cluster.start()
+    assert not stale.exists()

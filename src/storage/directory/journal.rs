@@ -21,11 +21,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::LogDirectory;
+use super::reserve::{DiskReserve, ReserveUse};
 use crate::env::Env;
 use crate::env::disk::Disk;
 use crate::env::erased::DynEnv;
 use crate::env::erased::disk::DynDisk;
 use crate::log::atomic_write::write_atomically;
+use crate::log::write_error::WriteError;
 
 pub(super) mod file;
 pub mod frame;
@@ -115,9 +117,20 @@ pub(super) async fn remove(
 }
 
 /// What is left of a stale journal may not look stale. So the marker says it, and goes last.
-async fn remove_stale(disk: &DynDisk, directory: &Path, generations: &[u64]) -> io::Result<()> {
+async fn remove_stale(
+    disk: &DynDisk,
+    directory: &Path,
+    generations: &[u64],
+    reserve: &DiskReserve,
+) -> io::Result<()> {
     let marker = directory.join(MARKER);
-    write_atomically(disk, &marker, SET_ASIDE_TEXT).await.map_err(io::Error::other)?;
+    loop {
+        match write_atomically(disk, &marker, SET_ASIDE_TEXT).await {
+            Err(WriteError::DiskFull(error))
+                if reserve.release_if_full(&error, ReserveUse::Essential) => {}
+            written => break written.map_err(WriteError::into_io)?,
+        }
+    }
 
     let files = generations.iter().map(|&generation| file_path(directory, generation));
     let paths: Vec<PathBuf> = files.chain([marker]).collect();

@@ -210,9 +210,10 @@ impl StoredJournal {
     async fn remove(&self, directory: &LogDirectory, is_stale: bool) -> Result<(), DirectoryError> {
         let disk = directory.files.disk();
         let path = directory.files.path();
+        let reserve = directory.flusher.reserve();
 
         let removed = match is_stale {
-            true => super::remove_stale(disk, path, &self.generations).await,
+            true => super::remove_stale(disk, path, &self.generations, reserve).await,
             false => super::remove(disk, path, &self.generations).await,
         };
         removed.map_err(io_error("remove the journal of", path))
