@@ -128,6 +128,10 @@ def test_a_stale_journal_stays_stale_while_it_is_removed(request, step):
     with failing_at_start(node, "/^unlink", files[step]), pytest.raises(RuntimeError, match="remove the journal"):
         cluster.start()
 
+    if step > 0:
+        with failing_at_start(node, "openat", files[2]), pytest.raises(RuntimeError, match=r"cannot read \S+unsynced-segments"):
+            cluster.start()
+
     # The entries that show a sign may have been in the file that is gone.
     max(first.parent.glob("*.log")).unlink()
     cluster.start()

@@ -201,7 +201,12 @@ impl StoredJournal {
         }
 
         let files = read_files(disk, path, &generations, is_marked).await?;
-        let marker_text = atomic_write::read(disk, &marker).await.ok().flatten();
+        let marker_text = match atomic_write::read(disk, &marker).await {
+            // Only the marker tells a lost file from the removal of a stale journal.
+            Err(error) if files.len() < 2 => return Err(io_error("read", &marker)(error)),
+            read => read.ok().flatten(),
+        };
+
         let expected = marker_text.as_deref().and_then(parse_marker).unwrap_or(0..u64::MAX);
         let is_set_aside = marker_text.as_deref() == Some(SET_ASIDE_TEXT);
         Ok(Some(StoredJournal { generations, files, is_marked, is_set_aside, expected }))
