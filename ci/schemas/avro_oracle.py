@@ -281,7 +281,7 @@ def differences(pairs: dict[int, Json], answers: list[Json], backend: Backend) -
 def is_refused_only_by_oracle(java: Json, own: Json) -> bool:
     """The oracle checks defaults, which registries need not do. It has Avro 1.11, in which a type is defined before its use."""
     is_accepted = "served" in own and "served" not in java
-    return is_accepted and re.search(r"Invalid default for field|Undefined name|not a defined name", java["error"]) is not None
+    return is_accepted and bool(java["has_wrong_default"] or re.search(r"Undefined name|not a defined name", java["error"]))
 
 
 def text_differences(java: Json, own: Json) -> Iterator[str]:

@@ -3,6 +3,7 @@ import java.io.InputStreamReader;
 import java.io.PrintStream;
 import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -48,6 +49,9 @@ public class AvroOracle {
             schema = new AvroSchema(source.get("text").asText(), references, imports, null, true);
         } catch (RuntimeException refusal) {
             texts.put("error", refusal.toString());
+            // Some wrong defaults make the check itself fail, with an unrelated message.
+            boolean isDefault = Arrays.stream(refusal.getStackTrace()).anyMatch(frame -> frame.getMethodName().equals("validateDefault"));
+            texts.put("has_wrong_default", isDefault);
             return null;
         }
 
