@@ -54,14 +54,14 @@ def test_a_reader_may_pause_for_longer_than_a_lock(cluster, may_renew, repeats_m
 def test_a_job_pays_for_killing_the_reader_and_not_for_a_signal_while_the_output_is_blocked(cluster):
     fill(cluster, 1, width=200_000)
 
-    def begin_job(end):
+    def begin_job(end, code=0):
         with subprocess.Popen([BINARY, *CONSUME, "-e", "-b", cluster.address], stdout=subprocess.PIPE) as command:
             name = command.stdout.read(5)
             end(command)
-            assert command.wait(60) == 0
+            assert command.wait(60) == code
         return name
 
-    begin_job(subprocess.Popen.terminate)
+    begin_job(subprocess.Popen.terminate, code=143)
     names = [begin_job(lambda command: command.stdout.close()) for _ in range(7)]
     assert sorted(names) == sorted([b""] + [b"job-0", b"job-1", b"job-2"] * 2)
 
