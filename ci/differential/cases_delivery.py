@@ -172,7 +172,16 @@ def aborted_and_deleted_records_are_not_delivered(peer):
         _settle(peer, topic)
     _produce(peer, 12, topic, topic, producer)
     a = _Member(peer, topic)
-    a.gets("committed")
+
+    # A response may end before the committed record, which is at offset 6, between two markers.
+    offsets = set()
+    while 6 not in offsets:
+        runs = shares.acquired(a.fetch())
+        assert runs, f"only {offsets} were delivered"
+        offsets.update(offset for first, last, _ in runs for offset in range(first, last + 1))
+    assert offsets - {5, 7} == {0, 1, 2, 3, 6}
+    peer.record("ShareFetch v2 committed", {"acquired": sorted(offsets)})
+
     _end(peer, 5, topic, producer, False)
     topic = _queue(peer, 4, 4, suffix="deleted")
     peer.quietly("DeleteRecords", 2, topics=[{"name": topic, "partitions": [{"partition_index": 0, "offset": 6}]}], timeout_ms=10_000)
