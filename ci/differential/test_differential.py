@@ -48,6 +48,8 @@ StreamsGroupHeartbeat StreamsGroupDescribe StreamsGroupTopologyDescriptionUpdate
 COORDINATOR_MODULES += [cases_share_groups, cases_streams_groups]
 # The API and the version of each step so far, such as "EndTxn v3".
 SENT = set()
+# The cases that were given up as too slow, and may have left a topic on only one of the brokers.
+INTERRUPTED = set()
 
 
 # A busy machine makes an answer late, never early: what differs in time alone is asked again.
@@ -67,7 +69,7 @@ def test_agrees(name, request, accepted):
         transcripts = run_on_both(CASES[name], pair, f"{name}-{attempt}" if attempt else name)
         assert transcripts[1], "the case asked nothing"
         SENT.update(" ".join(label.split()[:2]) for label, _ in transcripts[1])
-        found = [d for d in differences(*transcripts) if not accepted.covers(name, d[0])]
+        found = [d for d in differences(*transcripts) if not is_leftover(name, d[0]) and not accepted.covers(name, d[0])]
         if not found or any(not path.endswith(".waited") for path, *_ in found):
             break
     report = "\n".join(
@@ -82,10 +84,16 @@ def test_migration_agrees_under_each_policy(pair_with_policy):
     assert differences(*run_on_both(case, pair_with_policy, "migration")) == []
 
 
+def is_leftover(name, path):
+    """Whether a listing of all topics shows one of another case that was interrupted."""
+    return any(f"topics.{other.replace('_', '-')}-" in path for other in INTERRUPTED - {name})
+
+
 def run_on_both(case, pair, name):
     for slowness in SLOWNESS[:-1]:
         with contextlib.suppress(TooSlow):
             return [transcript(case, broker, name, slowness) for broker in pair]
+        INTERRUPTED.add(case.__name__)
     return [transcript(case, broker, name, SLOWNESS[-1]) for broker in pair]
 
 
