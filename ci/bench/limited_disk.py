@@ -19,6 +19,9 @@ OPERATIONS_PER_SECOND = 3000
 MEGABYTES_PER_SECOND = 125
 # The image is sparse.
 IMAGE_BYTES = 32 << 30
+# On a disk, the image would be dirty pages of this machine. When the kernel meets those while it reclaims memory, it writes
+# the pages of all devices back at once, the broker's segments among them. A real volume causes no such burst.
+IMAGE_FOLDER = "/dev/shm"
 
 
 def export_command(home: Path) -> list[str]:
@@ -39,7 +42,7 @@ def mounted_at(root: Path) -> Iterator[Volume]:
         raise RuntimeError("the limited disk needs: apt-get install qemu-system-common libnbd-bin fuse3")
 
     with contextlib.ExitStack() as cleanup:
-        home = Path(cleanup.enter_context(tempfile.TemporaryDirectory(dir="/var/tmp")))
+        home = Path(cleanup.enter_context(tempfile.TemporaryDirectory(dir=IMAGE_FOLDER)))
         run("truncate", f"--size={IMAGE_BYTES}", home / "image")
         run("mkfs.ext4", "-q", "-E", "lazy_itable_init=0,lazy_journal_init=0", home / "image")
 
