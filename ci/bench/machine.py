@@ -13,8 +13,7 @@ from statistics import median
 from brokers import ROOT, TICKS_PER_SECOND
 
 OTHERS_SHARE_MAX = 0.1
-# The parent of the kernel's threads.
-KTHREADD = 2
+KERNEL_THREAD_FLAG = 0x200000
 
 
 def commit():
@@ -111,30 +110,28 @@ class PageCache:
         self.path.unlink()
 
 
-def kernel_thread_ticks() -> int:
-    """These write back and reclaim for the contestants, so they are no disturbance."""
+def process_seconds() -> float:
+    """The CPU time of all processes, and of their ended children. Kernel threads work for the contestants, and do not count.
+
+    /proc/stat only samples each timer tick, so it miscounts a load that wakes at a fixed rate.
+    """
     ticks = 0
     for path in Path("/proc").glob("[0-9]*/stat"):
         # A process may end meanwhile.
         with contextlib.suppress(OSError):
             fields = path.read_text().rpartition(")")[2].split()
-            parent, system_ticks = int(fields[1]), int(fields[12])
-            ticks += system_ticks if parent == KTHREADD else 0
-    return ticks
+            if not int(fields[6]) & KERNEL_THREAD_FLAG:
+                ticks += sum(map(int, fields[11:15]))
+    return float(ticks / TICKS_PER_SECOND)
 
 
 class Share:
     """How much of the machine others used while `own` processes worked."""
 
     def __init__(self):
-        self.began = self.total()
+        self.began = process_seconds()
         self.at = time.monotonic()
-
-    @staticmethod
-    def total():
-        fields = [int(n) for n in Path("/proc/stat").read_text().splitlines()[0].split()[1:]]
-        return (sum(fields[:3]) + sum(fields[5:7]) - kernel_thread_ticks()) / TICKS_PER_SECOND
 
     def of_others(self, own_cpu_seconds):
         took = max(time.monotonic() - self.at, 0.001)
-        return max(0.0, self.total() - self.began - own_cpu_seconds) / took / os.cpu_count()
+        return max(0.0, process_seconds() - self.began - own_cpu_seconds) / took / os.cpu_count()
