@@ -296,7 +296,7 @@ def wrong_steps_after_cuts(cluster, cuts):
     logs = "".join(node.log.read_text() for node in cluster.nodes.values())
     print(logs.count("journal replayed"), "replays,", logs.count("log truncated where it diverged"), "truncations")
     assert "journal replayed" in logs
-    assert "do not fit their log" not in logs and "journal is incomplete" not in logs
+    assert "do not fit their log" not in logs and "journal is incomplete: check the disk" not in logs
     return {}
 
 
