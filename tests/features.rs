@@ -13,5 +13,6 @@ mod quotas;
 mod redrives;
 mod schemas;
 mod security;
+mod security_init;
 mod tiers;
 mod voters;

@@ -59,7 +59,7 @@ def test_one_node_starts_as_init_says_and_serves_java_and_kcat(tmp_path):
         finally:
             node.kill()
     (tmp_path / "security/ca.key").unlink()
-    assert "ca.key is not the key of ca.pem" in ottla("security", "init", cwd=tmp_path, code=78).stderr
+    assert "but not its ca.key" in ottla("security", "init", cwd=tmp_path, code=78).stderr
 
 
 def test_dev_secure_lets_only_its_administrator_in_also_after_a_restart(tmp_path):

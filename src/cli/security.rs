@@ -2,6 +2,7 @@
 //!
 //! Clients log in by SCRAM over TLS. Nodes know each other by their certificates, on listeners of their own.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -17,23 +18,31 @@ use ottla_config::config::listener::parse_address;
 use ottla_config::security::sasl::scram::{self, Hash};
 
 use self::authority::Authority;
+use self::members::{Members, Quorum};
 use super::escape::quoted;
 use super::failure::Failure;
 use super::output;
 
 mod authority;
+mod members;
 
 pub const EXAMPLES: &str = "\
 Examples:
   ottla security init                              one node on this machine
   ottla security init --node a.example.com --node b.example.com --node c.example.com
 
-Run it again with the same flags to renew the certificates of the nodes. Copy each node.pem to its
-machine, and send the node SIGHUP. The authority, the administrator and the options stay as they are.";
+Run it again in the same place, with the same flags, to renew the certificates. Then copy each
+node.pem to its machine; the node notices it. A further --node at the end adds a broker. The
+authority, the administrator and the options of the existing nodes stay as they are.";
 
 const ADMIN: &str = "admin";
+const ADMIN_FILE: &str = "admin.properties";
+const HASH: Hash = Hash::Sha512;
 const ITERATIONS: u32 = 4096;
 const CLIENT_PORT: u16 = 9092;
+
+/// The host of a node, and its port for clients.
+type Address = (String, u16);
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
@@ -62,8 +71,10 @@ pub struct Init {
 pub struct Setup {
     dir: PathBuf,
     authority: Authority,
-    /// The value of `initial.scram.users`.
-    first_users: String,
+    /// `None` if the administrator's password was taken out of the directory of a cluster.
+    password: Option<String>,
+    /// The value of `initial.scram.users`, with one salt for all nodes.
+    first_users: Option<String>,
 }
 
 fn address(text: &str) -> Result<(String, u16), String> {
@@ -88,64 +99,113 @@ pub fn run(Command::Init(init): &Command) -> Result<(), Failure> {
             )));
         }
     }
-    let bootstrap =
-        Vec::from_iter(nodes.iter().map(|(host, port)| format_address(host, *port))).join(",");
-    let setup = Setup::open(&init.dir, &bootstrap)?;
-    let cluster_id = setup.kept("cluster.id", || Ok(Uuid::random(rand::random).to_string()))?;
-    let (dir, mut steps) = (init.dir.display(), String::new());
-    for (id, (host, _)) in (1..).zip(&nodes) {
+
+    let members = Members::read(&init.dir)?;
+    let quorum = members.admit(&nodes)?;
+    let has_authority = init.dir.join("ca.pem").exists();
+    let setup = Setup::open(&init.dir, members.is_empty())?;
+    let cluster_id =
+        kept(&setup.dir.join("cluster.id"), || Ok(Uuid::random(rand::random).to_string()))?;
+
+    let dir = init.dir.display();
+    let mut renewals = String::new();
+    let mut starts = String::new();
+    for (id, node) in (1..).zip(&nodes) {
+        let host = &node.0;
         let here = setup.issue(id, host, init.days)?;
-        let is_local = host == "localhost" || host.starts_with("127.");
-        let there = init
-            .config_dir
-            .clone()
-            .unwrap_or_else(|| if is_local { here.clone() } else { "/etc/ottla".into() });
+        let usual = if is_local(host) { here.clone() } else { "/etc/ottla".into() };
+        let there = init.config_dir.clone().unwrap_or(usual);
+        if members.has(id) {
+            renewals += &format!("  {dir}/node{id}/node.pem for {host}\n");
+            continue;
+        }
+
         let data_dir = if there == here { here.join("data") } else { "/var/lib/ottla".into() };
         let command = format!(
             "ottla --config {} --cluster-id={cluster_id}",
             there.join("server.properties").display()
         );
-        let options = [node_options(id, &nodes, &data_dir), setup.options(&there)].concat();
+        let options = [node_options(id, node, &quorum, &data_dir), setup.options(&there)].concat();
         let text = format!("# Node {id}. It is started with: {command}\n{}", properties(&options));
-        setup.kept(&format!("node{id}/server.properties"), || Ok(text))?;
+        write(&here.join("server.properties"), &text)?;
+
         if there != here {
-            steps +=
+            starts +=
                 &format!("  copy {dir}/node{id} to {host} as {}, and there:\n", there.display());
         }
-        steps += &format!("  {command}\n");
+        starts += &format!("  {command}\n");
+    }
+
+    // The operator may have put a new password into these files.
+    for (name, text) in setup.admin_files(&bootstrap(&nodes)) {
+        if !setup.dir.join(name).exists() {
+            write(&setup.dir.join(name), &text)?;
+        }
+    }
+
+    for id in members.foreign_voters(&quorum) {
+        output::warn(&format!(
+            "the options of node {id} name other voters than those of the first nodes, so the \
+             cluster can split. Remove {dir}/node{id}/server.properties, run this command again, \
+             and restart that node with the new file"
+        ));
+    }
+
+    let mut report = if members.is_empty() {
+        let authority = if has_authority { "its existing" } else { "a NEW" };
+        format!(
+            "Wrote {dir} for a NEW cluster, with {authority} certificate authority. To renew or to \
+             grow a cluster, use the directory of that cluster instead.\n\
+             Whoever has ca.key or {ADMIN_FILE} may do everything.\n"
+        )
+    } else {
+        format!("Kept the authority and the controllers of cluster {cluster_id}.\n")
+    };
+    if !renewals.is_empty() {
+        report += &format!("Renewed these certificates. Copy each over its node's:\n{renewals}");
+    }
+    if !starts.is_empty() {
+        report += &format!("Start the nodes:\n{starts}");
     }
     output::print_data(&format!(
-        "Wrote {dir}. Whoever has its ca.key or admin.properties may do everything.\nStart the nodes:\n{steps}\
-         Then:\n  ottla cluster describe --command-config {dir}/admin.properties"
+        "{report}Then:\n  ottla cluster describe --command-config {dir}/{ADMIN_FILE}"
     ))
+}
+
+fn is_local(host: &str) -> bool {
+    host == "localhost" || host.starts_with("127.")
+}
+
+fn bootstrap(nodes: &[Address]) -> String {
+    Vec::from_iter(nodes.iter().map(|(host, port)| format_address(host, *port))).join(",")
 }
 
 fn node_options(
     id: usize,
-    nodes: &[(String, u16)],
+    (host, port): &Address,
+    quorum: &Quorum,
     data_dir: &Path,
 ) -> Vec<(&'static str, String)> {
-    let (host, port) = &nodes[id - 1];
+    let is_voter = quorum.voter(id).is_some();
     let listeners = |host: &str| {
-        let named = [("CLIENT", 0), ("CONTROLLER", 1), ("INTERNAL", 2)];
-        named
-            .map(|(name, more)| format!("{name}://{}", format_address(host, port + more)))
-            .join(",")
+        let named = [("CLIENT", 0), ("CONTROLLER", 1), ("INTERNAL", 2)].into_iter();
+        let open = named.filter(|(name, _)| is_voter || *name != "CONTROLLER");
+        let urls =
+            open.map(|(name, more)| format!("{name}://{}", format_address(host, port + more)));
+        Vec::from_iter(urls).join(",")
     };
-    let voters = (1..)
-        .zip(nodes)
-        .map(|(id, (host, port))| format!("{id}@{}", format_address(host, port + 1)));
-    let is_local = host == "localhost" || host.starts_with("127.");
+
     let own = [
-        ("process.roles", "broker,controller".to_owned()),
+        ("process.roles", if is_voter { "broker,controller" } else { "broker" }.to_owned()),
         ("node.id", id.to_string()),
-        ("listeners", listeners(if is_local { host } else { "" })),
+        ("listeners", listeners(if is_local(host) { host } else { "" })),
         ("advertised.listeners", listeners(host)),
         ("controller.listener.names", "CONTROLLER".to_owned()),
-        ("controller.quorum.voters", Vec::from_iter(voters).join(",")),
+        (quorum.key, quorum.entries.join(",")),
         ("log.dirs", data_dir.display().to_string()),
     ];
-    own.into_iter().chain(replication_options(nodes.len())).collect()
+    // A later broker gets the factors of the first nodes, because all nodes must agree on them.
+    own.into_iter().chain(replication_options(quorum.entries.len())).collect()
 }
 
 /// With three replicas, one node may fail, and each write still has two copies.
@@ -166,42 +226,56 @@ pub fn replication_options(nodes: usize) -> [(&'static str, String); 8] {
 }
 
 impl Setup {
-    /// Makes what `dir` lacks. `bootstrap` goes into the properties of the administrator.
-    pub fn open(dir: &Path, bootstrap: &str) -> Result<Setup, Failure> {
+    /// For `ottla dev`, whose ports may change at each start. Makes what `dir` lacks, and writes the
+    /// administrator's properties with `bootstrap`.
+    pub fn for_development(dir: &Path, bootstrap: &str) -> Result<Setup, Failure> {
+        let setup = Setup::open(dir, true)?;
+        for (name, text) in setup.admin_files(bootstrap) {
+            write(&setup.dir.join(name), &text)?;
+        }
+        Ok(setup)
+    }
+
+    /// Makes the authority if `dir` lacks it. A cluster that exists would not know a new password.
+    fn open(dir: &Path, may_make_password: bool) -> Result<Setup, Failure> {
         let dir = create_dir(dir)?;
         let key = kept(&dir.join("ca.key"), authority::new_key)?;
         let certificate = kept(&dir.join("ca.pem"), || authority::self_signed(&key))?;
-        let password = kept(&dir.join("admin.password"), || Ok(scram::random_text(rand::random)))?;
-        let (salt, hash) = (scram::random_text(rand::random), Hash::Sha512);
-        let salted = STANDARD
-            .encode(hash.stretch(password.as_bytes(), salt.as_bytes(), ITERATIONS).expose());
-        let salt = STANDARD.encode(salt);
-        let first_users =
-            format!("{}=[name={ADMIN},salt={salt},saltedpassword={salted}]", hash.name());
+        let authority = Authority::open(&key, &certificate)?;
+
+        let path = dir.join("admin.password");
+        let password = (may_make_password || path.exists())
+            .then(|| kept(&path, || Ok(scram::random_text(rand::random))))
+            .transpose()?;
+        let first_users = password.as_deref().map(first_user);
+        Ok(Setup { dir, authority, password, first_users })
+    }
+
+    /// The texts of the administrator's client properties, by file name.
+    fn admin_files(&self, bootstrap: &str) -> BTreeMap<&'static str, String> {
+        let Some(password) = &self.password else { return BTreeMap::new() };
         let login = format!(
             "org.apache.kafka.common.security.scram.ScramLoginModule required username=\"{ADMIN}\" password=\"{password}\";"
         );
         let common = [
             ("bootstrap.servers", bootstrap.to_owned()),
             ("security.protocol", "SASL_SSL".to_owned()),
-            ("sasl.mechanism", hash.name().to_owned()),
+            ("sasl.mechanism", HASH.name().to_owned()),
         ];
         let java = [
             ("sasl.jaas.config", login),
             ("ssl.truststore.type", "PEM".to_owned()),
-            ("ssl.truststore.certificates", certificate.replace('\n', " ")),
+            ("ssl.truststore.certificates", self.authority.certificate().replace('\n', " ")),
         ];
         let librdkafka = [
             ("sasl.username", ADMIN.to_owned()),
-            ("sasl.password", password),
-            ("ssl.ca.location", dir.join("ca.pem").display().to_string()),
+            ("sasl.password", password.clone()),
+            ("ssl.ca.location", self.dir.join("ca.pem").display().to_string()),
         ];
-        write(&dir.join("admin.properties"), &properties(&[&common[..], &java].concat()))?;
-        write(
-            &dir.join("admin.librdkafka.conf"),
-            &properties(&[&common[..], &librdkafka].concat()),
-        )?;
-        Ok(Setup { authority: Authority::open(&key, &certificate)?, dir, first_users })
+        BTreeMap::from([
+            (ADMIN_FILE, properties(&[&common[..], &java].concat())),
+            ("admin.librdkafka.conf", properties(&[&common[..], &librdkafka].concat())),
+        ])
     }
 
     /// Writes a new key and certificate for a node, and returns their directory.
@@ -230,18 +304,20 @@ impl Setup {
             ("sasl.enabled.mechanisms", "SCRAM-SHA-512,SCRAM-SHA-256"),
             ("authorizer.class.name", STANDARD_AUTHORIZER),
             ("super.users", &format!("User:{ADMIN};User:{}", authority::NODES)),
-            ("initial.scram.users", &self.first_users),
         ];
-        fixed.map(|(name, value)| (name, value.to_owned())).to_vec()
-    }
 
-    fn kept(
-        &self,
-        name: &str,
-        make: impl FnOnce() -> Result<String, Failure>,
-    ) -> Result<String, Failure> {
-        kept(&self.dir.join(name), make)
+        let users = self.first_users.clone().map(|users| ("initial.scram.users", users));
+        fixed.into_iter().map(|(name, value)| (name, value.to_owned())).chain(users).collect()
     }
+}
+
+/// The administrator, as `initial.scram.users` names a user without showing the password.
+fn first_user(password: &str) -> String {
+    let salt = scram::random_text(rand::random);
+    let salted = HASH.stretch(password.as_bytes(), salt.as_bytes(), ITERATIONS);
+    let salted = STANDARD.encode(salted.expose());
+    let salt = STANDARD.encode(salt);
+    format!("{}=[name={ADMIN},salt={salt},saltedpassword={salted}]", HASH.name())
 }
 
 pub fn properties(options: &[(&str, String)]) -> String {

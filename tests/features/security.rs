@@ -49,8 +49,10 @@ fn a_client_refuses_a_node_of_another_authority_or_with_another_name() {
     let distrusting = machine.try_run(&format!("{list} -X ssl.ca.location=foreign/ca.pem"));
     distrusting.fails(NOT_ALLOWED, "certificate");
 
-    // Renews the certificate, for another host.
-    machine.run(&format!("security init --node {}:{}", new_host(), first_port()));
+    // The same authority certifies a further node, whose file is then put in the wrong place.
+    machine.run(&format!("security init --node {} --node {}", machine.address(), new_host()));
+    fs::rename(machine.path("security/node2/node.pem"), machine.path("security/node1/node.pem"))
+        .unwrap();
     machine.reload();
     eventually("the new certificate is refused", || machine.try_run(list).code != Some(0));
     machine.try_run(list).fails(NOT_ALLOWED, "is not valid for");

@@ -164,8 +164,8 @@ impl Layout {
             requested_port: arguments.port,
             security: None,
         };
-        let setup =
-            is_secure.then(|| Setup::open(&layout.dir.join(SECURITY_DIR), &layout.bootstrap()));
+        let setup = is_secure
+            .then(|| Setup::for_development(&layout.dir.join(SECURITY_DIR), &layout.bootstrap()));
         layout.security = setup.transpose()?;
         for node in &layout.nodes {
             let (path, text) = (node.properties(), layout.options(node, &arguments.define)?);
