@@ -71,6 +71,32 @@ def test_a_keystore_that_other_nodes_would_refuse_waits_for_the_truststore(new_c
     wait_until(lambda: ssl.get_server_certificate(address) != before)
 
 
+@pytest.mark.parametrize("reason", ["does not accept it", "is not valid for", "has expired"])
+def test_a_keystore_that_one_listener_refuses_is_shown_by_none(new_cluster, tmp_path, reason):
+    own = tmp_path / "own.pem"
+    other = pki.make(tmp_path, "CN=other", is_authority=True)
+    # By its own truststore, the listener SSL has nothing against the other authority.
+    cluster = new_cluster({"ssl.keystore.location": own, "listener.name.ssl.ssl.truststore.location": other.certificate_file})
+    own.write_text(cluster.node_identity.pem.read_text())
+    ports = cluster.start().listeners[1]
+
+    def shown():
+        return {ssl.get_server_certificate(("127.0.0.1", ports[name])) for name in ("SSL", "BOTH")}
+
+    before = shown()
+    unfit = {
+        "does not accept it": other.issue("CN=node"),
+        "is not valid for": cluster.authority.issue("CN=node", hosts=["other.example.com"]),
+        "has expired": cluster.authority.issue("CN=node", days=(-9, -1)),
+    }
+    own.write_text(unfit[reason].pem.read_text())
+    wait_until(lambda: any(reason in line and "SSL" in line for line in cluster.logs().splitlines()))
+    assert shown() == before
+
+    own.write_text(cluster.authority.issue("CN=node").pem.read_text())
+    wait_until(lambda: shown().isdisjoint(before))
+
+
 def test_a_revocation_at_run_time_takes_effect_or_fails_also_over_a_restart(new_cluster, tmp_path):
     cluster = new_cluster().start()
     stolen, revoked, node = cluster.authority.issue("CN=a"), tmp_path / "crl", cluster.nodes[1]

@@ -1,6 +1,7 @@
 //! The certificates of a node: read at its start, and again when their options or their files change.
 //!
 //! A reload reaches new connections only. A broken store keeps its last content; a start fails instead.
+//! A changed keystore that would lock out the peers of one listener is used by no listener.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,7 +45,7 @@ struct ListenerTls {
     credentials: ArcSwap<Credentials>,
     /// From before the last load, whether that has succeeded or not.
     checksums: ArcSwap<Checksums>,
-    /// The stores of the files, while their keystore is not used because other nodes would refuse it.
+    /// The stores of the files, while their keystore is not used because peers would refuse it.
     staged: ArcSwapOption<Credentials>,
     server: Option<TlsServer>,
     client: Option<TlsClient>,
@@ -63,6 +64,8 @@ struct Usage {
     accepts: bool,
     connects: bool,
     has_login: bool,
+    /// The host that the listener advertises.
+    host: Option<String>,
     /// For the HTTP listener: the listener that it stands for, if that has TLS.
     model: Option<Model>,
 }
@@ -70,6 +73,12 @@ struct Usage {
 struct Model {
     name: String,
     has_login: bool,
+}
+
+/// A new keystore that would lock out the peers of a listener.
+struct Refusal {
+    stores: Credentials,
+    reason: String,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -145,8 +154,9 @@ impl NodeTls {
         let mut has_changed = false;
         for (name, tls) in &self.listeners {
             if layers.broker().keys().any(|key| self.is_key_of(name, key)) {
-                tls.reload(env, layers, name, Cause::Request)
+                tls.reopen(env, layers, name)
                     .await
+                    .and_then(|new| tls.install(name, new, &[], env.clock().wall_ms()))
                     .map_err(|error| ListenerTlsError { listener: name.clone(), error })?;
                 has_changed = true;
             }
@@ -165,20 +175,34 @@ impl NodeTls {
             env.clock().sleep(WATCH_INTERVAL).await;
             // A file system that hangs must not hold the lock, which new metadata waits for.
             let layers = self.loaded.lock().await.clone();
+            let mut seen = BTreeMap::new();
             for (name, tls) in &self.listeners {
-                let seen = checksums(env, &layers, name, &tls.usage).await;
-                let is_steady = last_seen.insert(name, seen.clone()).as_ref() == Some(&seen);
-                // With time, a staged certificate becomes valid or the old one expires.
-                let is_ripe = tls
-                    .staged
-                    .load_full()
-                    .is_some_and(|new| !tls.would_cut_off(&new, env.clock().wall_ms()));
-                if is_steady && (is_ripe || seen != *tls.checksums.load_full()) {
-                    let loaded = self.loaded.lock().await;
-                    self.replace(env, &loaded, Cause::ChangedFile, |due| due == name).await;
-                }
+                seen.insert(name.as_str(), checksums(env, &layers, name, &tls.usage).await);
+            }
+            // Listeners that share a file must judge its change together.
+            if seen != last_seen {
+                last_seen = seen;
+                continue;
+            }
+
+            let has_changed = |name: &str| seen[name] != **self.listeners[name].checksums.load();
+            let is_staged = |name: &str| self.listeners[name].staged.load().is_some();
+            if seen.keys().any(|name| has_changed(name)) || self.has_ripe(env.clock().wall_ms()) {
+                let loaded = self.loaded.lock().await;
+                let is_due = |name: &str| has_changed(name) || is_staged(name);
+                self.replace(env, &loaded, Cause::ChangedFile, is_due).await;
             }
         }
+    }
+
+    /// Whether no listener refuses some staged keystore any more. With time, a staged certificate
+    /// becomes valid or the old one expires.
+    fn has_ripe(&self, now_ms: i64) -> bool {
+        let staged = self.listeners.values().filter_map(|tls| Some((tls, tls.staged.load_full()?)));
+        let staged = Vec::from_iter(staged);
+        let refusals =
+            Vec::from_iter(staged.iter().filter_map(|(tls, new)| tls.refusal(new, now_ms)));
+        staged.iter().any(|(_, new)| refusal_of(new, &refusals).is_none())
     }
 
     /// Reads all stores again. Logs what it does, and returns whether all listeners have followed.
@@ -257,12 +281,23 @@ impl NodeTls {
         cause: Cause,
         is_due: impl Fn(&str) -> bool,
     ) -> bool {
-        let mut is_complete = true;
+        let now_ms = env.clock().wall_ms();
+        let mut reopened = Vec::new();
+        let mut refusals = Vec::new();
         for (listener, tls) in &self.listeners {
             if !is_due(listener) {
                 continue;
             }
-            if let Err(error) = tls.reload(env, layers, listener, cause).await {
+            let new = tls.reopen(env, layers, listener).await;
+            if let (Ok(new), Cause::ChangedFile) = (&new, cause) {
+                refusals.extend(tls.refusal(&new.credentials, now_ms));
+            }
+            reopened.push((listener, tls, new));
+        }
+
+        let mut is_complete = true;
+        for (listener, tls, new) in reopened {
+            if let Err(error) = new.and_then(|new| tls.install(listener, new, &refusals, now_ms)) {
                 warn!(listener, %error, "cannot reload the certificates; that store stays as it was");
                 is_complete = false;
             }
@@ -272,31 +307,38 @@ impl NodeTls {
 }
 
 impl ListenerTls {
-    /// After an error, the stores that it does not concern are in use all the same.
-    async fn reload(
+    async fn reopen(
         &self,
         env: &DynEnv,
         layers: &Layers,
         listener: &str,
-        cause: Cause,
-    ) -> Result<(), TlsError> {
+    ) -> Result<Reopened, TlsError> {
         let seen = checksums(env, layers, listener, &self.usage).await;
         self.checksums.store(Arc::new(seen));
         self.staged.store(None);
 
         let settings = settings(layers, listener, &self.usage)?;
-        let old = self.credentials.load_full();
-        let Reopened { credentials: mut new, mut errors } =
-            reopen_stores(env, settings, old.clone()).await;
+        Ok(reopen_stores(env, settings, self.credentials.load_full()).await)
+    }
 
-        let now_ms = env.clock().wall_ms();
-        if cause == Cause::ChangedFile && self.would_cut_off(&new, now_ms) {
+    /// After an error, the stores that it does not concern are in use all the same.
+    fn install(
+        &self,
+        listener: &str,
+        reopened: Reopened,
+        refusals: &[Refusal],
+        now_ms: i64,
+    ) -> Result<(), TlsError> {
+        let Reopened { credentials: mut new, mut errors } = reopened;
+        if let Some(Refusal { reason, .. }) = refusal_of(&new, refusals) {
             self.staged.store(Some(Arc::new(new.clone())));
-            new = new.with_keystore_of(&old);
+            new = new.with_keystore_of(&self.credentials.load());
             errors.push(TlsError::new(
                 "the new keystore",
-                "nodes with this truststore would refuse it; first add its authority to all \
-                 truststores, or send SIGHUP to use it now",
+                format!(
+                    "peers would refuse it, because {reason}. Correct that before the next restart \
+                     or SIGHUP, which would put it to use"
+                ),
             ));
         }
 
@@ -313,11 +355,29 @@ impl ListenerTls {
         Ok(())
     }
 
-    /// Whether other nodes would accept the present keystore, and not that of `new`. They are taken to have its trust.
-    fn would_cut_off(&self, new: &Credentials, now_ms: i64) -> bool {
-        self.usage.connects
-            && !new.accepts(new, now_ms)
-            && new.accepts(&self.credentials.load(), now_ms)
+    /// Why peers that accept the present keystore would refuse that of `new`. They are taken to have
+    /// the trust of `new`.
+    fn refusal(&self, new: &Credentials, now_ms: i64) -> Option<Refusal> {
+        let old = self.credentials.load();
+        let is_current = |stores: &Credentials| {
+            let dates = stores.validity().map(|dates| dates.not_before..=dates.not_after);
+            dates.is_some_and(|dates| dates.contains(&(now_ms / 1000)))
+        };
+        let lost_host =
+            self.usage.host.as_ref().filter(|host| old.names_host(host) && !new.names_host(host));
+
+        let reason = if is_current(&old) && !is_current(new) {
+            "it has expired, or is not valid yet".to_owned()
+        } else if new.accepts(&old, now_ms) && !new.accepts(new, now_ms) {
+            "the truststore does not accept it; a new authority must be in all truststores first"
+                .to_owned()
+        } else if let Some(host) = lost_host.filter(|_| is_current(&old)) {
+            format!("it is not valid for {host}, which this node advertises")
+        } else {
+            return None;
+        };
+        // A change of the truststore alone can change the dates of the chain.
+        (!new.has_keystore_of(&old)).then(|| Refusal { stores: new.clone(), reason })
     }
 
     fn replace(&self, new: Credentials) -> Result<(), TlsError> {
@@ -367,6 +427,10 @@ impl ListenerTls {
     }
 }
 
+fn refusal_of<'a>(stores: &Credentials, refusals: &'a [Refusal]) -> Option<&'a Refusal> {
+    refusals.iter().find(|refusal| refusal.stores.has_keystore_of(stores))
+}
+
 fn usages(start: &StartupConfig) -> BTreeMap<String, Usage> {
     let (listeners, mut usages) = (&start.listeners, BTreeMap::<String, Usage>::new());
     for open in listeners.clients.iter().chain(&listeners.controllers) {
@@ -377,6 +441,8 @@ fn usages(start: &StartupConfig) -> BTreeMap<String, Usage> {
     }
     usages.retain(|name, usage| {
         usage.has_login = listeners.protocol(name).has_sasl();
+        let mut advertised = listeners.advertised.iter().chain(&listeners.advertised_controllers);
+        usage.host = advertised.find(|at| at.listener == *name).map(|at| at.host.clone());
         listeners.protocol(name).has_tls()
     });
     if start.has_https() {
@@ -386,7 +452,7 @@ fn usages(start: &StartupConfig) -> BTreeMap<String, Usage> {
         // Health checks have no certificates, so only its own key makes the handshake require one.
         usages.insert(
             HTTP.to_owned(),
-            Usage { accepts: true, connects: false, has_login: true, model },
+            Usage { accepts: true, connects: false, has_login: true, host: None, model },
         );
     }
     usages

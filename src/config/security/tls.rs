@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS12;
@@ -18,7 +18,7 @@ use rustls::{ClientConfig, ServerConfig};
 use self::certificate::Certificate;
 use self::settings::{ClientAuth, Source, TlsSettings};
 use self::store::{Passwords, Store};
-use self::trust::{Revoked, Role, Trust};
+use self::trust::{Names, Revoked, Role, Trust};
 use self::verifier::Verifier;
 use super::secret::Secret;
 
@@ -151,6 +151,19 @@ impl Credentials {
     #[doc(hidden)]
     pub fn with_keystore_of(self, other: &Credentials) -> Credentials {
         Credentials { own: other.own.clone(), ..self }
+    }
+
+    #[doc(hidden)]
+    pub fn has_keystore_of(&self, other: &Credentials) -> bool {
+        self.own.as_ref().map(|own| &own.cert) == other.own.as_ref().map(|own| &own.cert)
+    }
+
+    /// Whether a client that connects to `host` would find that name in the own certificate.
+    #[doc(hidden)]
+    pub fn names_host(&self, host: &str) -> bool {
+        let leaf = self.own.as_ref().and_then(|own| Certificate::parse(own.cert.first()?));
+        let Ok(name) = ServerName::try_from(host) else { return false };
+        leaf.is_some_and(|leaf| verifier::check_name(&leaf, &name, Names::Free).is_ok())
     }
 
     pub fn server_config(&self) -> Result<ServerConfig, TlsError> {

@@ -88,7 +88,7 @@ fn public_key(certificate: &[u8]) -> Result<SubjectPublicKeyInfoDer<'_>, Certifi
 
 /// As in Java, the common name counts if no alternative name is a host name. It does not under name constraints,
 /// which do not reach every common name.
-fn check_name(
+pub(super) fn check_name(
     leaf: &Certificate<'_>,
     name: &ServerName<'_>,
     names: Names,
