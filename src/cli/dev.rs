@@ -48,7 +48,7 @@ the same data. To restart a node that was killed: ottla --config cluster/node2.p
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
     /// The number of nodes, each a broker and a controller [default: as in the data directory, or 3]
-    #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=99))]
+    #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(layout::NODES_MAX)))]
     pub nodes: Option<u16>,
     /// The directory for the data and configuration of all nodes
     #[arg(long, value_name = "DIR", default_value = "cluster")]

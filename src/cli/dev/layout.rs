@@ -22,6 +22,7 @@ use crate::security::{self, Setup};
 
 /// The number of nodes in a new directory, without `--nodes`.
 pub const NODES: u16 = 3;
+pub const NODES_MAX: u16 = 99;
 
 /// Ports that are drawn come from here: systems give others to outgoing connections.
 const PORTS_DRAWN: Range<u16> = 20_000..30_000;
@@ -263,8 +264,10 @@ pub fn foreign_variables() -> Vec<String> {
 
 /// A quorum whose voters change by themselves could have two majorities.
 fn node_count(dir: &Path, requested: Option<u16>) -> Result<u16, Failure> {
-    let exists = |id: &u16| dir.join(format!("node{id}")).exists();
-    let existing = (1..).take_while(exists).count() as u16;
+    let last_with_data = (1..=NODES_MAX).rfind(|id| dir.join(format!("node{id}")).exists());
+    // A node whose data was removed is still a voter in the options of the others.
+    let existing = last_with_data.map_or(0, |id| voter_count(dir, id).unwrap_or(0).max(id));
+
     match requested {
         None if existing == 0 => Ok(NODES),
         None => Ok(existing),
@@ -275,6 +278,13 @@ fn node_count(dir: &Path, requested: Option<u16>) -> Result<u16, Failure> {
             dir.display()
         )])),
     }
+}
+
+/// The number of voters with which this node was last started.
+fn voter_count(dir: &Path, id: u16) -> Option<u16> {
+    let text = fs::read_to_string(dir.join(format!("node{id}.properties"))).ok()?;
+    let voters = text.lines().find_map(|line| line.strip_prefix("controller.quorum.voters="))?;
+    u16::try_from(voters.split(',').count()).ok().filter(|count| *count <= NODES_MAX)
 }
 
 fn cluster_id(data_dir: &Path) -> Option<String> {
@@ -346,6 +356,17 @@ mod tests {
             assert!(start.config.http_listener.is_some());
             assert_eq!(start.membership.voters.len(), 3);
             assert_eq!(start.listeners.clients[0].port, node.port);
+        }
+    }
+
+    #[test]
+    fn a_node_whose_data_was_removed_stays_a_voter() {
+        let dir = tempfile::tempdir().unwrap();
+        let first = Layout::prepare(&arguments(dir.path(), Some(5))).unwrap();
+
+        for node in &first.nodes {
+            fs::remove_dir(node.data_dir()).unwrap();
+            assert_eq!(Layout::prepare(&arguments(dir.path(), None)).unwrap().nodes.len(), 5);
         }
     }
 
