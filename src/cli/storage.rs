@@ -180,6 +180,23 @@ fn format(arguments: &Format) -> Result<(), Failure> {
 
     let runtime = runtime()?;
     let env = DynEnv::new(TokioEnv::new(runtime.handle().clone()));
+    let is_sole_voter = match &first {
+        FirstVoters::Standalone => true,
+        FirstVoters::Initial(voters) => {
+            matches!(&voters[..], [sole] if sole.id == start.config.node_id)
+        }
+        FirstVoters::Configured | FirstVoters::Unknown => false,
+    };
+    if is_sole_voter
+        && let Some(leader) = runtime.block_on(format::rival_leader(&env, &start, cluster_id))
+    {
+        return Err(Failure::Config(vec![format!(
+            "controller {} leads cluster {cluster_id} already, and this node would begin a second \
+             one with that id. To join it, format with --no-initial-controllers",
+            leader.0
+        )]));
+    }
+
     let formatted = runtime
         .block_on(format::format_with(&env, &start, &first, &users))
         .map_err(node_failure)?;

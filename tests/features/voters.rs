@@ -31,6 +31,24 @@ fn only_a_controller_gets_a_vote_and_only_at_its_own_address() {
     eventually("node 3 is a voter", || voters() == 1);
 }
 
+#[test]
+fn a_second_controller_of_a_running_cluster_is_not_formatted_as_its_only_voter() {
+    let [mut one, two] = [(); 2].map(|()| Machine::new());
+    let quorum = format!(
+        "-D controller.quorum.bootstrap.servers={},{} -D controller.quorum.request.timeout.ms=30000",
+        one.controller_address(),
+        two.controller_address()
+    );
+    let first = format!("{} {quorum} --cluster-id running", one.flags_of_node(1, BOTH));
+    one.run(&format!("storage format --standalone {first}"));
+    one.serve(&first);
+
+    let second = format!("storage format --standalone {} {quorum}", two.flags_of_node(2, BOTH));
+    two.try_run(&format!("{second} --cluster-id running")).fails(78, "--no-initial-controllers");
+    assert!(!two.path("data").exists());
+    two.run(&format!("{second} --cluster-id another"));
+}
+
 /// Three static voters. The last one starts when the others have given up on it and elected a leader.
 fn static_voters() -> [Machine; 3] {
     let mut machines = [(); 3].map(|()| Machine::new());

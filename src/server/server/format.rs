@@ -1,9 +1,12 @@
 //! Formats the log directories of a node before its first start, as `kafka-storage format` does.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use super::node::RunError;
-use super::security::SecurityError;
+use super::security::{NodeSecurity, SecurityError};
+use crate::client::ClientOptions;
+use crate::client::pool::ConnectionPool;
 use crate::config::builder::StartupConfig;
 use crate::config::quorum::{self, InitialController};
 use crate::controller::driver;
@@ -13,6 +16,8 @@ use crate::env::Env;
 use crate::env::erased::{Boxed, DynEnv};
 use crate::metadata::image::Endpoint;
 use crate::protocol::messages::MetadataRecord;
+use crate::protocol::messages::describe_cluster_request::DescribeClusterRequest;
+use crate::quorum::driver::mismatch::CONTROLLER_ENDPOINTS;
 use crate::quorum::voters::{ReplicaKey, Voter, VoterEndpoint, VoterSet};
 use crate::security::sasl::scram_argument;
 use crate::types::{DirectoryId, NodeId};
@@ -125,6 +130,34 @@ async fn format_directories(
         driver::format_with(env, Path::new(config.metadata_dir()), Some(&voters), records).await?;
     }
     Ok(formatted.new)
+}
+
+/// The leader that a bootstrap server names for this cluster id, if this node has no metadata yet.
+/// As the sole voter of a new log, the node would begin a second cluster beside that leader's.
+#[doc(hidden)]
+pub async fn rival_leader(env: &DynEnv, start: &StartupConfig, cluster_id: &str) -> Option<NodeId> {
+    let servers = &start.membership.bootstrap_servers;
+    // The format itself reports a directory that cannot be read.
+    if servers.is_empty() || startup::has_metadata_log(env, &start.config).ok()? {
+        return None;
+    }
+
+    // A node may be formatted before it has its keys. It then cannot ask.
+    let security = NodeSecurity::open(env, start).await.ok()?.to_controllers;
+    let pool = ConnectionPool::new(env, ClientOptions::default()).with_security(security);
+    let endpoint_type = CONTROLLER_ENDPOINTS;
+    let request = DescribeClusterRequest { endpoint_type, ..DescribeClusterRequest::default() };
+    let limit = Duration::from_millis(start.config.controller_quorum_request_timeout_ms as u64);
+
+    for server in servers {
+        if let Ok((_, response)) = pool.call(server, "format", &request, limit).await
+            && *response.cluster_id == *cluster_id
+            && response.controller_id >= 0
+        {
+            return Some(NodeId(response.controller_id));
+        }
+    }
+    None
 }
 
 /// A node that names no other controller begins a cluster on an empty disk, without a format. That is refused if
