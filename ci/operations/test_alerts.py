@@ -249,6 +249,21 @@ def test_a_consumer_is_stuck_before_its_first_commit(node, watch):
         alerts.are_silent("ConsumerLag")
 
 
+def test_the_last_consumer_of_a_group_ends(node, watch):
+    ottla(node.start(), "produce", "orders", stdin="a\n")
+    settings = {"bootstrap.servers": node.address, "group.id": "billing", "auto.offset.reset": "earliest"}
+    with contextlib.closing(Consumer(settings)) as consumer:
+        consumer.subscribe(["orders"])
+        consumer.commit(consumer.poll(60), asynchronous=False)
+        alerts = watch([node], "ConsumerGone")
+
+    ottla(node, "produce", "orders", stdin="b\n")
+    alerts.fire("ConsumerGone")
+
+    ottla(node, "group", "delete", "billing", "--yes")
+    alerts.are_silent("ConsumerGone")
+
+
 def test_the_topic_for_dead_letters_is_missing(node, watch):
     topic_id = shares.create_topic(node.start(), "jobs")
     ottla(node, "produce", "jobs", stdin="a\n")

@@ -126,6 +126,20 @@ tests:
             exp_annotations: { summary: "A group with members is over five minutes behind." }
   - interval: 1m
     input_series:
+      - { series: 'kafka_consumergroup_members{job="ottla",instance="a",consumergroup="dead"}', values: 1x9 stale }
+      - { series: 'kafka_consumergroup_members{job="ottla",instance="b",consumergroup="dead"}', values: _x10 0x30 }
+      - { series: 'ottla_consumergroup_lag_seconds{job="ottla",instance="b",consumergroup="dead"}', values: 900x40 }
+      - { series: 'kafka_consumergroup_members{job="ottla",instance="a",consumergroup="given-up"}', values: 0x40 }
+      - { series: 'ottla_consumergroup_lag_seconds{job="ottla",instance="a",consumergroup="given-up"}', values: 900x40 }
+    alert_rule_test:
+      - { eval_time: 9m, alertname: OttlaConsumerGone }
+      - eval_time: 25m
+        alertname: OttlaConsumerGone
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ottla, consumergroup: dead }
+            exp_annotations: { summary: "A group has lost all its members, and is over five minutes behind." }
+  - interval: 1m
+    input_series:
       - { series: 'ottla_certificate_expiry_timestamp_seconds{job="ottla",instance="a"}', values: 1210200x40 }
     alert_rule_test:
       - { eval_time: 9m, alertname: OttlaCertificateExpires }

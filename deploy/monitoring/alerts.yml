@@ -60,6 +60,15 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations: { summary: "A group with members is over five minutes behind." }
+      - alert: OttlaConsumerGone
+        # A group that has been empty for a day counts as given up. Its coordinator may have moved meanwhile.
+        expr: >
+          max by (job, consumergroup, topic) (ottla_consumergroup_lag_seconds) > 300
+          and on (job, consumergroup) max_over_time(kafka_consumergroup_members[1d]) > 0
+          unless on (job, consumergroup) kafka_consumergroup_members > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "A group has lost all its members, and is over five minutes behind." }
       - alert: OttlaCertificateExpires
         expr: ottla_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: { severity: warning }
