@@ -3,7 +3,7 @@
 //!
 //! If the broker does not have a replica's directory any more, the disk was replaced, and the new log is
 //! empty. The new directory is reported only when another broker leads the partition without the replica,
-//! or the replica has caught up again. So an empty log can never become the leader.
+//! or the replica has caught up again. So an empty log leads only if an operator elects it.
 //!
 //! A damaged replica is reported as lost, if another one can lead (`damaged_replicas`).
 

@@ -109,16 +109,7 @@ fn elect_named(
         if !seen.insert((topic.id, index)) {
             return Err(not_needed());
         }
-        let elected = match elect(context, broker_presence, election, (topic, index), partition) {
-            Err(error)
-                if error.code == ErrorCode::EligibleLeadersNotAvailable
-                    && context.image.has_remote_storage(name) =>
-            {
-                elect_on_new_disk(broker_presence, topic, index).ok_or(error)
-            }
-            elected => elected,
-        };
-        records.push(elected?);
+        records.push(elect(context, broker_presence, election, (topic, index), partition)?);
         Ok(())
     };
     let mut results = Vec::with_capacity(requested.len());
@@ -186,7 +177,11 @@ fn elect(
         return Err(not_needed());
     }
     let target = Target::with_isr(partition, partition.isr.clone());
-    let record = broker_presence.topic(topic).change(index, partition, target, election);
+    let mut record = broker_presence.topic(topic).change(index, partition, target, election);
+    if record.is_none() && election == Election::Unclean {
+        record = elect_on_new_disk(context, broker_presence, topic, index);
+    }
+
     record.map(MetadataRecord::from).ok_or_else(|| match election {
         Election::Preferred => {
             let message = "The preferred leader was not available.";
@@ -217,21 +212,33 @@ fn give_up_peers(
     }
 }
 
-/// Elects a replica whose directory is gone. Its log is empty, and goes on where the object store ends.
+/// Elects a replica whose directory is gone. Its log is empty, or goes on where the object store
+/// ends. The controller never does this unasked, because the old disk may only be unmounted.
 fn elect_on_new_disk(
+    context: &Context<'_>,
     broker_presence: &BrokerPresence<'_>,
     topic: &Topic,
     index: i32,
-) -> Option<MetadataRecord> {
+) -> Option<PartitionChangeRecord> {
     let partition = topic.partition(index)?;
     partition.replicas.iter().enumerate().find_map(|(place, &replica)| {
+        // A replica on a disk that has failed, and is not replaced yet, could not serve.
+        let directory = partition.directory_of(replica)?;
+        if context
+            .sessions
+            .report(replica)
+            .is_some_and(|report| report.offline.contains(&directory))
+        {
+            return None;
+        }
+
         let mut presence = *broker_presence;
         presence.relocated = Some(replica);
         let mut target = Target::with_isr(partition, partition.isr.clone());
         *target.directories.get_mut(place)? = DIRECTORY_UNASSIGNED;
 
         let record = presence.topic(topic).change(index, partition, target, Election::Unclean)?;
-        (record.leader == replica.0).then(|| record.into())
+        (record.leader == replica.0).then_some(record)
     })
 }
 

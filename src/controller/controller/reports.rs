@@ -18,6 +18,8 @@ pub struct BrokerReport {
     directories: Option<BTreeMap<DirectoryId, Health>>,
     /// The impaired directories that are full or hang. The others are only slow.
     stalled: Vec<DirectoryId>,
+    /// The directories that have failed since the start of the broker.
+    pub(super) offline: Vec<DirectoryId>,
     /// Zero for a broker that may be silent for a whole session.
     pub(super) silence_timeout: Duration,
     pub(super) heard: Vec<i32>,
@@ -42,6 +44,7 @@ impl BrokerReport {
                 .filter(|id| !suspect.contains(id))
                 .copied()
                 .collect(),
+            offline: request.offline_log_dirs.clone(),
             silence_timeout: Duration::from_millis(request.silence_timeout_ms.max(0) as u64),
             heard: request.heard_brokers.clone(),
             silent: request.silent_brokers.clone(),

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::controller::testing::TestController;
-use crate::types::NodeId;
+use crate::types::{DirectoryId, NodeId};
 
 /// Three brokers, of which 3 has failed. Broker 2 leads `t` instead, and the first partition of `lone` has
 /// no leader.
@@ -92,4 +92,41 @@ fn a_partition_gets_a_leader_once_its_topic_allows_an_unclean_one() {
         controller.apply(&records);
         assert_eq!(controller.partition("t", 0).leader.map(|id| id.0), leader);
     }
+}
+
+#[test]
+fn a_replica_on_a_new_disk_leads_only_by_an_unclean_election() {
+    let mut controller = controller();
+    let mut registration = TestController::registration_of(3, 2);
+    registration.log_dirs = vec![DirectoryId([77; 16])];
+    controller.handle(&registration);
+    controller.beat(3);
+    assert_eq!(elect(&mut controller, 0, "lone", 0).0, 80);
+    assert_eq!(controller.with_context(|context| elect_missing(context)), []);
+
+    let mut asked_for_all = controller.clone();
+    asked_for_all.handle(&ElectLeadersRequest {
+        election_type: 1,
+        topic_partitions: None,
+        timeout_ms: 1,
+    });
+    assert_eq!(asked_for_all.partition("lone", 0).leader, Some(NodeId(3)));
+
+    assert_eq!(elect(&mut controller, 1, "lone", 0).0, 0);
+    assert_eq!(controller.partition("lone", 0).leader, Some(NodeId(3)));
+}
+
+#[test]
+fn a_replica_on_a_failed_disk_is_not_elected() {
+    let mut controller = controller();
+    let mut registration = TestController::registration_of(3, 2);
+    let failed = registration.log_dirs.clone();
+    registration.log_dirs.push(DirectoryId([77; 16]));
+    controller.handle(&registration);
+    controller.beat(3);
+
+    let mut heartbeat = controller.heartbeat_of(3);
+    heartbeat.offline_log_dirs = failed;
+    controller.handle(&heartbeat);
+    assert_eq!(elect(&mut controller, 1, "lone", 0).0, 83);
 }
