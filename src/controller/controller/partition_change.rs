@@ -267,7 +267,10 @@ impl PartitionChangeBuilder<'_> {
         {
             return Some(last);
         }
-        let any = || target.replicas.iter().copied().find(acceptable);
+
+        // A replica that a reassignment adds comes first in the list, and may still be empty.
+        let candidates = target.replicas.iter().copied().filter(acceptable);
+        let any = || candidates.min_by_key(|replica| target.adding_replicas.contains(replica));
         (self.election == Election::Unclean).then(any).flatten()
     }
 }

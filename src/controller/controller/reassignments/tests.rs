@@ -303,3 +303,16 @@ fn a_move_that_is_taken_back_uncleanly_has_its_first_replica_alone_in_sync() {
     let state = (target.isr, target.leader_recovery_state);
     assert_eq!(state, (nodes(&[1]), LeaderRecoveryState::Recovering));
 }
+
+#[test]
+fn an_unclean_election_prefers_a_replica_that_lags_to_one_that_is_being_added() {
+    let mut controller = controller();
+    controller.configure("t", "unclean.leader.election.enable", "true");
+    assert_eq!(sync(&mut controller, &[1]), 0);
+    assert_eq!(move_to(&mut controller, 0, Some(&[3, 2])).0, 0);
+
+    controller.pass(5);
+    controller.beat_all(&[2, 3, 4]);
+    controller.pass(4);
+    assert_eq!(controller.partition("t", 0).leader, Some(NodeId(2)));
+}
