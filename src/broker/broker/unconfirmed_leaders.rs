@@ -1,5 +1,8 @@
 //! Reports which partitions wait for a peer before their restarted leader serves them: to the controller, so that
 //! they count as offline, and in the log, with what ends the wait.
+//!
+//! Also reports when the leader of an unclean election serves. The controller removes no replica
+//! before that, and a leader without a live follower has no change of its ISR to say it with.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,6 +33,8 @@ struct Waits {
     peers: BTreeSet<NodeId>,
     /// The waits that have begun or ended, unknown to the metadata.
     unreported: Vec<TopicData>,
+    /// The leader of an unclean election does not serve yet, as while it reads the object store.
+    is_any_recovering: bool,
 }
 
 pub(super) async fn report_unconfirmed_leaders(broker: Arc<Broker>) {
@@ -50,7 +55,7 @@ async fn report_until_confirmed(broker: &Broker) {
     let mut warned_at = None;
     loop {
         let waits = find_waits(broker).await;
-        if waits.partitions == 0 && waits.unreported.is_empty() {
+        if waits.partitions == 0 && waits.unreported.is_empty() && !waits.is_any_recovering {
             break;
         }
 
@@ -98,7 +103,13 @@ async fn find_waits(broker: &Broker) -> Waits {
         let peers =
             if partition.is_responsive().await { partition.awaited_peers() } else { Vec::new() };
         let is_waiting = !peers.is_empty();
-        if is_waiting != known.awaits_peer()
+
+        let is_unclean =
+            known.leader_recovery_state == LeaderRecoveryState::Recovering && !known.awaits_peer();
+        let has_recovered = is_unclean && partition.has_recovered(known.leader_epoch);
+        waits.is_any_recovering |= is_unclean && !has_recovered;
+
+        if (has_recovered || is_waiting != known.awaits_peer())
             && !broker.env().reaches(Bound::PartitionChanges, waits.unreported.len())
         {
             let state = if is_waiting {

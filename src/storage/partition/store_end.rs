@@ -55,6 +55,14 @@ impl State {
 }
 
 impl Partition {
+    /// Whether this replica leads in `epoch`, and the end of its log will not jump any more. It is
+    /// false while the partition is locked, because its disk may hang.
+    pub fn has_recovered(&self, epoch: LeaderEpoch) -> bool {
+        self.try_lock().is_some_and(|state| {
+            state.check_readable(epoch).is_ok() && state.check_store_end().is_ok()
+        })
+    }
+
     /// To be called again and again while the store is known to be ahead of this cluster.
     pub fn await_store(&self) {
         let mut state = self.lock();
