@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use self::running::Running;
 use self::throttle::Rates;
-use super::cluster::{self, PartitionId, by_topic};
+use super::cluster::{self, Partition, PartitionId, by_topic};
 use super::{Admin, Error, check};
 use crate::client::CallError;
 use crate::protocol::messages::alter_partition_reassignments_request::{
@@ -29,6 +29,7 @@ use crate::types::cold::ColdCollect;
 pub mod directories;
 pub mod file;
 pub mod layout;
+mod leaderless;
 pub mod leaders;
 pub mod load;
 mod planner;
@@ -64,6 +65,8 @@ pub struct Plan {
     /// of a finished move, and a plan would otherwise keep them all.
     pub keeps_replication_factors: bool,
     drained: Vec<i32>,
+    /// The names of the partitions that would have to move, and have no leader.
+    left_out: Vec<String>,
     /// They get their preferred leaders, also if they do not move.
     elected: BTreeSet<PartitionId>,
 }
@@ -127,6 +130,8 @@ impl Plan {
         rates: Rates,
         report: &mut Report,
     ) -> Result<(), Error> {
+        report.refusals.extend(leaderless::left_out_refusal(&self.left_out));
+
         for &node in &self.drained {
             removal::cordon(admin, node, report).await?;
         }
@@ -278,6 +283,9 @@ async fn send(
 }
 
 /// Waits until the replicas are where `changes` say. A move that has ended elsewhere is a refusal.
+///
+/// So is a move whose partition has had no leader since the wait began, because it may never end.
+/// A leader that goes away later, as in a restart, is waited for.
 async fn wait(
     admin: &Admin,
     changes: &[Move],
@@ -287,17 +295,24 @@ async fn wait(
     let ids = ids(changes);
     let has_directories = changes.iter().any(|change| !change.log_dirs.is_empty());
     let mut deadline = admin.now().after(PROPAGATION_MAX);
+    let mut stalled = ids.clone();
 
     loop {
+        retain_leaderless(admin, &mut stalled).await?;
         let mut remaining = match has_directories || progress.is_some() {
             true => Running::read(admin).await?.changes,
             false => running::between_brokers(admin).await?,
         };
         remaining.retain(|change| ids.contains(&change.id()));
 
-        if remaining.is_empty() {
-            let undone = undone(admin, changes).await?;
+        if remaining.iter().all(|change| stalled.contains(&change.id())) {
+            let waiting = self::ids(&remaining);
+            let mut undone = undone(admin, changes).await?;
+            undone.retain(|id| !waiting.contains(id));
+
             if undone.is_empty() || admin.now() >= deadline {
+                let names = Vec::from_iter(remaining.iter().map(Move::name));
+                report.refusals.extend(leaderless::stalled_refusal(&names));
                 for id in undone {
                     report.done.remove(&id);
                     let why = "its move was cancelled, or its broker has stopped";
@@ -314,6 +329,29 @@ async fn wait(
 
         admin.sleep(POLL_INTERVAL).await;
     }
+}
+
+async fn retain_leaderless(admin: &Admin, ids: &mut BTreeSet<PartitionId>) -> Result<(), Error> {
+    let partitions = partitions_of(admin, ids).await?;
+    let leaderless = partitions.iter().filter(|partition| partition.leader.is_none());
+    *ids = leaderless.map(Partition::id).cold_collect();
+    Ok(())
+}
+
+/// The present state of the partitions among `ids` that still exist.
+async fn partitions_of(
+    admin: &Admin,
+    ids: &BTreeSet<PartitionId>,
+) -> Result<Vec<Partition>, Error> {
+    if ids.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let mut topics = Vec::from_iter(ids.iter().map(|(topic, _)| topic.clone()));
+    topics.dedup();
+    let mut partitions = cluster::partitions(admin, Some(&topics)).await?;
+    partitions.retain(|partition| ids.contains(&partition.id()));
+    Ok(partitions)
 }
 
 /// The partitions that still exist, and are not seen where they should be.

@@ -1,16 +1,18 @@
 //! Where the replicas of a cluster are, and the plans that can be made from there.
 //!
 //! A plan is checked whole, so a mistake in its last partition changes none.
+//!
+//! A partition without a leader has nobody to copy from. The planner leaves it where it is, and
+//! names it, except in the drain of an unregistered broker. It never holds up other partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::directories::{self, Places};
 use super::file::Assignment;
 use super::planner::{self, Aim, Broker, Placement, Role, TooFewBrokers};
-use super::{Move, Plan, load, running};
+use super::{Move, Plan, leaderless, load, running};
 use crate::cluster::{self, Partition, PartitionId};
 use crate::disks::LogDirs;
-use crate::protocol::error::ErrorCode;
 use crate::quorum::NO_LEADER;
 use crate::survey::Survey;
 use crate::types::cold::{ColdCollect, ColdSort};
@@ -88,8 +90,11 @@ impl Layout {
             Balanced::Leaders => Aim::BalanceLeaders,
             Balanced::ReplicasAndLeaders => Aim::Balance,
         };
-        let mut plan = self.plan(aim, Some(selected), &[])?;
+        let mut plan =
+            self.plan_movable(aim, |partition| selected.contains(&partition.id()), &[])?;
         plan.elected.clone_from(selected);
+        // A balance promises no certain move, so it succeeds without these partitions.
+        plan.left_out.clear();
 
         let targets: Vec<i32> = registered.filter(|&node| !self.dirs.is_cordoned(node)).collect();
         let uneven = load::uneven_topics(self, &plan, &targets);
@@ -113,7 +118,7 @@ impl Layout {
 
         let others: Vec<i32> =
             self.brokers(&[]).into_keys().filter(|node| !nodes.contains(node)).collect();
-        self.plan(Aim::Balance, Some(selected), &others)
+        self.plan(Aim::Balance, selected, &others)
     }
 
     pub fn drain(&self, nodes: &[i32]) -> Result<Plan, Error> {
@@ -128,7 +133,11 @@ impl Layout {
 
         let drained =
             nodes.iter().copied().filter(|&node| self.check_registered(node).is_ok()).collect();
-        Ok(Plan { drained, ..self.plan(Aim::Drain, None, nodes)? })
+        let is_hosted = |partition: &Partition| {
+            let targets = self.move_of(partition).into_iter().flat_map(|change| &change.to);
+            partition.replicas.iter().chain(targets).any(|node| nodes.contains(node))
+        };
+        Ok(Plan { drained, ..self.plan_movable(Aim::Drain, is_hosted, nodes)? })
     }
 
     pub fn resize(
@@ -137,7 +146,11 @@ impl Layout {
         replication_factor: usize,
     ) -> Result<Plan, Error> {
         self.check_idle()?;
-        self.plan(Aim::ReplicationFactor(replication_factor), Some(selected), &[])
+
+        let differs = |partition: &Partition| {
+            selected.contains(&partition.id()) && partition.replicas.len() != replication_factor
+        };
+        self.plan_movable(Aim::ReplicationFactor(replication_factor), differs, &[])
     }
 
     /// It may replace moves that are under way: see `check_continues`.
@@ -176,6 +189,7 @@ impl Layout {
         plan.changes.cold_sort_by_key(Move::id);
         plan.warnings = self.shortages(&plan.changes);
         plan.warnings.extend(self.lost_racks(&plan.changes));
+        plan.warnings.extend(self.stalled_moves(&plan.changes));
 
         let added: BTreeSet<i32> = plan.changes.iter().flat_map(Move::added).cold_collect();
         for node in added.into_iter().filter(|&node| !self.survey.is_up(node)) {
@@ -192,7 +206,7 @@ impl Layout {
             partition.is_some_and(|partition| plan.replicas_of(partition) == running.to)
         };
 
-        if self.running.iter().all(is_planned) { Ok(()) } else { self.check_idle() }
+        if self.copying().all(is_planned) { Ok(()) } else { self.check_idle() }
     }
 
     /// With the directories of its replicas, as far as their brokers are up.
@@ -210,10 +224,67 @@ impl Layout {
         self.dirs.size(&partition.id()).unwrap_or(0)
     }
 
+    /// Plans for the wanted partitions that can move, and names the others.
+    fn plan_movable(
+        &self,
+        aim: Aim,
+        is_wanted: impl Fn(&Partition) -> bool,
+        drained: &[i32],
+    ) -> Result<Plan, Error> {
+        let mut movable = BTreeSet::new();
+        let mut left_out = Vec::new();
+        for partition in self.partitions.iter().filter(|partition| is_wanted(partition)) {
+            if self.has_source(partition) || self.is_given_up(partition, drained) {
+                movable.insert(partition.id());
+            } else {
+                left_out.push(partition.name());
+            }
+        }
+
+        let mut plan = self.plan(aim, &movable, drained)?;
+        plan.warnings.extend(leaderless::left_out_warning(&left_out));
+        Ok(Plan { left_out, ..plan })
+    }
+
+    /// Whether new replicas can copy the partition. A dead broker leads until it is fenced.
+    fn has_source(&self, partition: &Partition) -> bool {
+        partition.leader.is_some() && partition.isr.iter().any(|&node| self.survey.is_up(node))
+    }
+
+    /// Whether the partition leaves an unregistered broker, and no other broker may still come back
+    /// with its records.
+    fn is_given_up(&self, partition: &Partition, drained: &[i32]) -> bool {
+        let is_unregistered = |node: i32| self.check_registered(node).is_err();
+        let replicas = || partition.replicas.iter().copied();
+
+        replicas().any(|node| drained.contains(&node) && is_unregistered(node))
+            && replicas().all(|node| is_unregistered(node) || self.survey.is_up(node))
+    }
+
+    fn is_stalled(&self, change: &Move) -> bool {
+        find(&self.partitions, &change.topic, change.partition)
+            .is_some_and(|partition| !self.has_source(partition))
+    }
+
+    fn stalled_moves(&self, changes: &[Move]) -> Option<String> {
+        let stalled = changes.iter().filter(|change| self.is_stalled(change));
+        leaderless::stalled_warning(&Vec::from_iter(stalled.map(Move::name)))
+    }
+
+    /// The moves under way that do not wait for a leader.
+    fn copying(&self) -> impl Iterator<Item = &Move> {
+        self.running.iter().filter(|change| !self.is_stalled(change))
+    }
+
+    fn move_of(&self, partition: &Partition) -> Option<&Move> {
+        let position = self.running.binary_search_by_key(&partition.id(), Move::id).ok()?;
+        Some(&self.running[position])
+    }
+
     fn plan(
         &self,
         aim: Aim,
-        selected: Option<&BTreeSet<PartitionId>>,
+        selected: &BTreeSet<PartitionId>,
         drained: &[i32],
     ) -> Result<Plan, Error> {
         let mut placements = Vec::new();
@@ -224,7 +295,7 @@ impl Layout {
                 topic,
                 replicas: partition.replicas.clone(),
                 bytes: self.size(partition),
-                may_change: selected.is_none_or(|selected| selected.contains(&partition.id())),
+                may_change: selected.contains(&partition.id()),
             }));
         }
 
@@ -253,6 +324,7 @@ impl Layout {
 
         let mut warnings = self.omissions(&brokers);
         warnings.extend(self.lost_racks(&changes));
+        warnings.extend(self.stalled_moves(&changes));
         let keeps_replication_factors = !matches!(aim, Aim::ReplicationFactor(_));
         Ok(Plan { changes, warnings, keeps_replication_factors, ..Plan::default() })
     }
@@ -342,12 +414,6 @@ impl Layout {
     fn change(&self, partition: &Partition, to: Vec<i32>) -> Result<Move, Error> {
         let mut change = Move { to, ..unmoved(partition) };
 
-        // There is nobody to copy from, so the move would never end.
-        if partition.leader.is_none() && change.from != change.to {
-            let message = Some(format!("{} has no leader", partition.name()).into());
-            return Err(Error::Refused { code: ErrorCode::LeaderNotAvailable, message });
-        }
-
         for node in change.added() {
             self.check_registered(node)?;
             if self.dirs.is_cordoned(node) {
@@ -381,11 +447,12 @@ impl Layout {
     }
 
     fn check_idle(&self) -> Result<(), Error> {
-        if self.running.is_empty() {
+        let copying = self.copying().count();
+        if copying == 0 {
             return Ok(());
         }
 
-        let count = plural(self.running.len(), "reassignment");
+        let count = plural(copying, "reassignment");
         Err(Error::Conflict(format!(
             "{count} under way. `ottla cluster moves` has --wait, --throttle and --cancel"
         )))

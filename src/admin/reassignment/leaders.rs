@@ -73,8 +73,9 @@ pub(super) async fn elect_preferred(
 ) -> Result<(), Error> {
     let mut due = cluster::partitions(admin, None).await?;
     due.retain(|partition| {
-        let is_ready =
-            partition.replicas.first().is_some_and(|first| partition.isr.contains(first));
+        // The ISR of a partition without a leader keeps its dead members.
+        let is_ready = partition.leader.is_some()
+            && partition.replicas.first().is_some_and(|first| partition.isr.contains(first));
         is_ready
             && Election::Preferred.is_due(partition)
             && ids.is_none_or(|ids| ids.contains(&partition.id()))
