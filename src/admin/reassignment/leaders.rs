@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{PARTITIONS_PER_REQUEST, Report};
+use super::{PARTITIONS_PER_REQUEST, POLL_INTERVAL, PROPAGATION_MAX, Report, partitions_of};
 use crate::cluster::{self, Partition, PartitionId, by_topic};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
@@ -62,6 +62,23 @@ impl Election {
             topic_partitions: Some(topics.collect()),
             timeout_ms,
         }
+    }
+}
+
+/// The partitions after their election. Its response does not name the leaders, so this waits
+/// until a broker shows them.
+pub async fn describe(
+    admin: &Admin,
+    elected: &BTreeSet<PartitionId>,
+) -> Result<Vec<Partition>, Error> {
+    let deadline = admin.now().after(PROPAGATION_MAX);
+    loop {
+        let partitions = partitions_of(admin, elected).await?;
+        if partitions.iter().all(|partition| partition.leader.is_some()) || admin.now() >= deadline
+        {
+            return Ok(partitions);
+        }
+        admin.sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -1,8 +1,8 @@
 //! `ottla cluster elect`: preferred and unclean elections.
 
 use clap::Args;
-use ottla_admin::reassignment::Report;
-use ottla_admin::reassignment::leaders::Election;
+use ottla_admin::reassignment::leaders::{self, Election};
+use ottla_admin::reassignment::{Report, layout};
 use ottla_admin::words::plural;
 use serde::Serialize;
 
@@ -32,7 +32,7 @@ struct Row<'a> {
     topic: &'a str,
     partition: i32,
     from: Option<i32>,
-    /// `None` if the controller chooses.
+    /// `None` in the dry run of an unclean election, in which the controller chooses.
     to: Option<i32>,
 }
 
@@ -55,11 +55,23 @@ impl Arguments {
             due.retain(|partition| report.done.contains(&partition.id()));
         }
 
+        let mut elected = Vec::new();
+        if self.unclean {
+            match leaders::describe(&session.admin, &report.done).await {
+                Ok(partitions) => elected = partitions,
+                Err(error) => report.warnings.push(format!("the new leaders are unknown: {error}")),
+            }
+        }
+
         let rows = due.iter().map(|partition| Row {
             topic: &partition.topic,
             partition: partition.index,
             from: partition.leader,
-            to: partition.replicas.first().copied().filter(|_| !self.unclean),
+            to: match election {
+                Election::Preferred => partition.replicas.first().copied(),
+                Election::Unclean => layout::find(&elected, &partition.topic, partition.index)
+                    .and_then(|found| found.leader),
+            },
         });
         session.output.rows(&["topic", "partition", "from", "to"], &rows.collect::<Vec<_>>())?;
         conclude(report, outcome)
