@@ -159,3 +159,18 @@ def test_the_commands_of_the_manual(page, expected, tmp_path):
     script = "\n".join(["set -e; trap 'kill $(jobs -pr); wait' EXIT", *blocks])
     done = subprocess.run(["timeout", "150", "bash", "-c", script], check=False, cwd=tmp_path, env=variables, capture_output=True, text=True)
     assert done.returncode == 0 and done.stdout.endswith(expected), done.stdout + done.stderr
+
+
+def test_a_cluster_that_has_stopped_cleanly_is_restored_without_a_choice_of_points(new, folder):
+    """Node 2 asks for its last point when node 3 has left with its partition."""
+    cluster = new(folder | BACKUP | {"backup.interval.ms": 600_000}, nodes=3).start()
+    ottla(cluster, "cluster", "health", "--wait", "2min")
+    create(cluster, "orders", {}, "-p", 3, "-r", 1)
+    ottla(cluster, "produce", "orders", stdin="kept\n")
+    wait_until(lambda: ottla(cluster, "backup", "now", code=None).returncode == 0)
+    for number in (3, 2, 1):
+        cluster.nodes[number].stop()
+
+    restored = new({})
+    ottla(None, "restore", *source(folder), "--data-dir", restored.data)
+    assert consumed(restored.start(), "orders") == "kept\n"

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -51,6 +52,15 @@ pub struct Backup {
     last_complete: Mutex<Option<PointId>>,
     damage: Mutex<PackDamage>,
     requests: PointRequests,
+    /// This broker has asked for its last point.
+    is_stopping: AtomicBool,
+}
+
+/// Why a point is made.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Occasion {
+    Schedule,
+    Request,
 }
 
 type Report = (TopicIdPartition, PartitionPoint);
@@ -66,6 +76,7 @@ impl Backup {
             last_complete: Mutex::default(),
             damage: Mutex::default(),
             requests: PointRequests::default(),
+            is_stopping: AtomicBool::new(false),
         })
     }
 
@@ -153,6 +164,8 @@ impl Backup {
         loop {
             let requests = self.requests.take_by(clock, next).await;
             let begun = clock.now();
+            let scheduled = next;
+            let occasion = if begun < scheduled { Occasion::Request } else { Occasion::Schedule };
             next = begun.after(first_backoff);
             let Some(bucket) =
                 self.tiering.writable_bucket().ok().filter(|_| self.tiering.is_driver())
@@ -160,8 +173,12 @@ impl Backup {
                 self.damage().has_own_packs = false;
                 continue;
             };
-            match self.make_point(bucket, &mut metadata).await {
-                Ok(point) if point.stale.is_empty() => {
+            match self.make_point(bucket, &mut metadata, occasion).await {
+                Ok(None) => {
+                    next = if occasion == Occasion::Request { scheduled } else { next };
+                    continue;
+                }
+                Ok(Some(point)) if point.stale.is_empty() => {
                     if !requests.is_empty() && Box::pin(self.has_all_objects(bucket, &point)).await
                     {
                         requests.into_iter().for_each(|request| _ = request.send(point.id));
@@ -170,7 +187,7 @@ impl Backup {
                     (next, backoff) = (begun.after(interval), first_backoff);
                     continue;
                 }
-                Ok(point) => {
+                Ok(Some(point)) => {
                     let (topic, index) = point.stale[0];
                     if let Some(time) = warning.on_failure(clock.now()) {
                         let topic =
@@ -191,11 +208,13 @@ impl Backup {
         }
     }
 
+    /// `None` if the point is partial, and is not stored for that reason.
     async fn make_point(
         &self,
         bucket: &Bucket,
         metadata: &mut LastMetadata,
-    ) -> Result<Arc<RestorePoint>, TierError> {
+        occasion: Occasion,
+    ) -> Result<Option<Arc<RestorePoint>>, TierError> {
         let begun = self.cluster.env.clock().now();
         let (catalog, previous) = self.read_previous(bucket).await?;
         let present = self.announce(previous.last_complete).await;
@@ -228,6 +247,15 @@ impl Backup {
 
         let mut point = RestorePoint::new(id, &previous, (&image, previous.metadata), reports);
         if !point.stale.is_empty() && point.last_complete.is_some() {
+            // While a cluster stops, its brokers ask for points after others have left. A restore
+            // would refuse such a point, although the one before it is complete. If a partition
+            // stays away, the next scheduled point records that.
+            let may_be_last =
+                occasion == Occasion::Request || self.is_stopping.load(Ordering::Relaxed);
+            if may_be_last && previous.stale.is_empty() {
+                return Ok(None);
+            }
+
             // Such a point lets nothing expire, and would use up the reserve.
             self.tiering.check_room()?;
         }
@@ -240,7 +268,7 @@ impl Backup {
         let point = Arc::new(point);
         store_point(bucket, &point).await?;
         self.announce(point.last_complete).await;
-        Ok(point)
+        Ok(Some(point))
     }
 
     async fn collect_reports(&self, calls: Vec<(NodeId, BackupCall)>) -> Vec<Report> {

@@ -1,5 +1,6 @@
 //! Restore points before their time: for `ottla backup now`, and when a broker stops.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ottla_base::warn;
@@ -81,6 +82,7 @@ impl Backup {
             return;
         }
 
+        self.is_stopping.store(true, Ordering::Relaxed);
         let outcome =
             self.cluster.env.clock().timeout(wait_max, Box::pin(self.request_point())).await;
         if !matches!(outcome, Ok(PointOutcome::Complete { .. })) {
