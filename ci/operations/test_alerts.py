@@ -24,6 +24,7 @@ import yaml
 from clusters import ask, wait_until
 from commands import flags, get, http_url, ottla
 from confluent_kafka import Consumer
+from full_coordinators import SMALL_COORDINATORS, fill_with_transactional_ids
 from metrics_page import TlsNode
 from prometheus_server import MONITORING, Prometheus
 from sick_disks import SYNCS, injected, journal_of
@@ -232,6 +233,17 @@ def test_a_transaction_hangs(node, watch):
 
     ottla(node, "txn", "abort", "--hanging", "orders:0", "--offset", 0, "--yes")
     alerts.are_silent("TransactionBlocked")
+
+
+def test_transactional_ids_pile_up(node, watch):
+    node.settings |= SMALL_COORDINATORS
+    alerts = watch([node.start()], "CoordinatorMemory")
+
+    fill_with_transactional_ids(node)
+    alerts.fire("CoordinatorMemory")
+
+    ottla(node, "config", "set", "--all-brokers", "coordinator.memory.max.bytes=8MiB")
+    alerts.are_silent("CoordinatorMemory")
 
 
 def test_a_consumer_is_stuck_before_its_first_commit(node, watch):

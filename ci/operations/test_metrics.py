@@ -150,6 +150,20 @@ def test_series_are_bounded_and_totals_outlive_their_topics(new_broker):
     assert scrape(broker)[f"{TOPICS}messagesin_total"] == 2
 
 
+def test_producers_are_counted_also_after_a_restart(new_broker):
+    broker = new_broker(HTTP).start()
+    ottla(broker, "topic", "create", "orders")
+    for _ in range(3):
+        producer = Producer({"bootstrap.servers": broker.address, "enable.idempotence": True})
+        producer.produce("orders", b"x")
+        assert producer.flush(60) == 0
+    assert scrape(broker)[f"{REPLICAS}produceridcount"] == 3
+
+    broker.stop()
+    broker.start()
+    wait_until(lambda: scrape(broker)[f"{REPLICAS}produceridcount"] == 3)
+
+
 def test_lag_in_seconds_begins_with_the_first_unread_record(new_broker):
     broker = new_broker(HTTP).start()
     ottla(broker, "produce", "orders", stdin="a\n")

@@ -241,6 +241,16 @@ tests:
             exp_annotations: { summary: "A replica is corrupt, and was not repaired. Run ottla cluster health." }
   - interval: 1m
     input_series:
+      - { series: 'ottla_trouble{job="ottla",instance="a",kind="coordinator_memory"}', values: 0x9 1x30 }
+    alert_rule_test:
+      - { eval_time: 9m, alertname: OttlaCoordinatorMemory }
+      - eval_time: 25m
+        alertname: OttlaCoordinatorMemory
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ottla, instance: a, kind: coordinator_memory }
+            exp_annotations: { summary: "Groups or transactional ids pile up, and new ones will be refused. Run ottla cluster health." }
+  - interval: 1m
+    input_series:
       - { series: 'ottla_trouble{job="ottla",instance="a",kind="compaction_failing"}', values: 0x9 1x30 }
     alert_rule_test:
       - { eval_time: 9m, alertname: OttlaCompactionFails }

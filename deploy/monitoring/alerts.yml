@@ -123,6 +123,11 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations: { summary: "A replica is corrupt, and was not repaired. Run ottla cluster health." }
+      - alert: OttlaCoordinatorMemory
+        expr: ottla_trouble{kind="coordinator_memory"} > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations: { summary: "Groups or transactional ids pile up, and new ones will be refused. Run ottla cluster health." }
       - alert: OttlaCompactionFails
         expr: ottla_trouble{kind="compaction_failing"} > 0
         for: 10m

@@ -49,6 +49,8 @@ const LOAD_RETRY: Duration = Duration::from_secs(1);
 const LOAD_COMMIT_WAIT: Duration = Duration::from_secs(1);
 /// The state is measured at most so often.
 const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(1);
+/// Deletions cause no measurement, so a state that counts as trouble is measured this often.
+const SHORTAGE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A partition that this node leads, in one leader epoch. The broker implements this.
 pub trait Log: Send + Sync + 'static {
@@ -244,6 +246,10 @@ impl<S: StateMachine + Default, L: Log> Coordinator<S, L> {
 
     pub fn options(&self) -> &Options<S::Config> {
         &self.options
+    }
+
+    pub fn memory(&self) -> &MemoryLimit {
+        &self.memory
     }
 
     pub fn set_memory_max(&self, bytes_max: usize) {
@@ -625,7 +631,13 @@ impl<S: StateMachine + Default, L: Log> Coordinator<S, L> {
     async fn measure_memory(&self) {
         let mut warnings = MemoryWarnings::default();
         loop {
-            self.measurement_due.notified().await;
+            let due = self.measurement_due.notified();
+            if self.memory.is_above_half() {
+                let _elapsed = self.env.clock().timeout(SHORTAGE_CHECK_INTERVAL, due).await;
+            } else {
+                due.await;
+            }
+
             let shards: Vec<Arc<Led<S, L>>> = self.read_shards().values().cloned().collect();
             for led in shards {
                 // A write that has just begun to hang shows only after a moment.

@@ -53,6 +53,11 @@ impl MemoryLimit {
         self.measured_bytes.load(Relaxed) + self.reserved_bytes.load(Relaxed)
     }
 
+    /// By the last measurement, because reservations overestimate the state.
+    pub fn is_above_half(&self) -> bool {
+        self.measured_bytes.load(Relaxed) > self.bytes_max() / 2
+    }
+
     pub fn set_bytes_max(&self, bytes_max: usize) {
         if self.bytes_max() != bytes_max {
             self.raise_baseline(self.used_bytes());
@@ -117,7 +122,7 @@ impl MemoryLimit {
         }
         match self.has_refused.swap(false, Relaxed) {
             true => Usage::Full,
-            false if measured > self.bytes_max() / 2 => Usage::AboveHalf,
+            false if self.is_above_half() => Usage::AboveHalf,
             false => Usage::Low,
         }
     }

@@ -31,6 +31,7 @@ pub enum Kind {
     BackupOptions,
     StoreUnusable,
     StoreDamaged,
+    CoordinatorMemory,
     TransactionBlocked,
     CompactionFailing,
     CertificateExpiring,
@@ -88,7 +89,7 @@ pub struct Replication {
 
 impl Kind {
     /// What a `Report` can have.
-    pub const OF_BROKERS: [Kind; 10] = [
+    pub const OF_BROKERS: [Kind; 11] = [
         Kind::DiskOffline,
         Kind::DiskFull,
         Kind::DiskSlow,
@@ -96,6 +97,7 @@ impl Kind {
         Kind::BackupOptions,
         Kind::StoreUnusable,
         Kind::StoreDamaged,
+        Kind::CoordinatorMemory,
         Kind::TransactionBlocked,
         Kind::CompactionFailing,
         Kind::CertificateExpiring,
@@ -161,6 +163,10 @@ impl Kind {
                 "Unless the error names a remedy, check object.store.url, its credentials and the network. Uploads then resume by themselves."
             }
             Kind::StoreDamaged => "Put the objects back, or restore the topic from the backup.",
+            Kind::CoordinatorMemory => {
+                "Raise the limit with `ottla config set --all-brokers coordinator.memory.max.bytes=SIZE`. \
+                 Look for a client that takes a new group or transactional id each time."
+            }
             Kind::TransactionBlocked => {
                 "Find it with `ottla txn find-hanging`, and end it with `ottla txn abort`."
             }

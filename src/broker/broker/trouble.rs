@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::admin::health::trouble::{Kind, Report, Trouble};
 use crate::broker::Broker;
 use crate::client::store::Finding;
+use crate::coordinator::memory::MemoryLimit;
 use crate::directory::health::Health;
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -55,6 +56,10 @@ fn examine(broker: &Broker) -> Report {
         ),
     ] {
         report.troubles.extend(Trouble::of_partitions(kind, what, names));
+    }
+
+    for (contents, memory) in broker.coordinators.memories() {
+        report.troubles.extend(of_coordinator(contents, memory));
     }
 
     let now = broker.env().clock().wall_ms() / 1000;
@@ -107,6 +112,19 @@ fn blocked(broker: &Broker) -> Vec<String> {
         }
     }
     names
+}
+
+fn of_coordinator(contents: &str, memory: &MemoryLimit) -> Option<Trouble> {
+    if !memory.is_above_half() {
+        return None;
+    }
+
+    let bytes_max = memory.bytes_max();
+    let percent = memory.used_bytes() * 100 / bytes_max;
+    let detail = format!(
+        "{contents} take up to {percent}% of coordinator.memory.max.bytes={bytes_max}; new ones are refused at 75%"
+    );
+    Some(Trouble::new(Kind::CoordinatorMemory, detail))
 }
 
 /// Tools renew a short-lived certificate when a third of its life remains, so only its last quarter is trouble.

@@ -21,6 +21,7 @@ use crate::coordinator::group::consumer::assignor::Assignor;
 use crate::coordinator::group::consumer::settings::{ConsumerConfig, MigrationPolicy};
 use crate::coordinator::group::streams::settings::StreamsConfig;
 use crate::coordinator::group::{self, GroupConfig, Groups};
+use crate::coordinator::memory::MemoryLimit;
 use crate::coordinator::runtime::{StateMachine, partition_of};
 use crate::coordinator::share;
 use crate::coordinator::transaction;
@@ -186,6 +187,16 @@ impl Coordinators {
     pub(super) fn coordinating_partition(&self, topic: &str, name: &str) -> Option<i32> {
         let image = self.cluster.image();
         Some(partition_of(name, image.topic(topic)?.partition_count()))
+    }
+
+    /// The memory of each coordinator, with the words for what it keeps there.
+    pub(crate) fn memories(&self) -> [(&'static str, &MemoryLimit); 4] {
+        [
+            ("groups", self.groups.memory()),
+            ("transactional ids", self.transactions.memory()),
+            ("states of share groups", self.shares.memory()),
+            ("schemas", self.schemas.coordinator.memory()),
+        ]
     }
 
     /// Takes over what is kept in partitions that this node leads now, and gives up the rest.

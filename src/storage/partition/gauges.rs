@@ -17,6 +17,8 @@ pub struct Gauges {
     /// `None` until all segments were measured.
     pub size_bytes: Option<u64>,
     pub segments: usize,
+    /// The idempotent and transactional producers whose state the log keeps.
+    pub producers: usize,
     pub min_isr: i32,
     /// Set if this replica leads in this epoch, and may tell consumers its high watermark.
     pub listed_in: Option<LeaderEpoch>,
@@ -71,6 +73,7 @@ impl State {
             end: self.log.end(),
             size_bytes: self.log.begin_measure().is_none().then(|| self.log.size_bytes()),
             segments: self.log.segment_count(),
+            producers: self.log.producers().iter().len(),
             min_isr: self.config.min_insync_replicas,
             listed_in: is_listable.then(|| self.replica.leader_epoch()),
         }

@@ -139,6 +139,11 @@ pub(super) fn write_totals(
             "Led partitions that are being reassigned.",
             count(|it| it.leads && it.registration.is_reassigning()),
         ),
+        (
+            "produceridcount",
+            "Producers that the replicas on this broker remember, counted once for each replica.",
+            replicas.iter().map(|replica| replica.gauges.producers).sum(),
+        ),
         ("offlinereplicacount", "Replicas that are corrupt, or whose disk has failed.", offline),
     ] {
         out.gauge(&format!("kafka_server_replicamanager_{name}"), help, value);
