@@ -9,7 +9,7 @@ use self::trouble::{Kind, REPORT_KEY, Report, Trouble};
 use super::cluster::{self, Partition, PartitionId};
 use super::quorum::NO_LEADER;
 use super::survey::Survey;
-use super::words::plural;
+use super::words::{joined, plural};
 use super::{Admin, Error, Responses};
 use crate::protocol::messages::describe_configs_response::DescribeConfigsResponse;
 use crate::protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
@@ -201,7 +201,36 @@ impl Health {
         self.troubles.extend(Trouble::of_hidden(Kind::UnderReplicated, OUT_OF_SYNC, lacking));
     }
 
+    /// The leader knows only its own list of voters, so each broker compares for itself.
+    fn check_static_voters(&mut self, reports: &Responses<Option<Report>>) {
+        let report_of = |node: i32| reports.get(&node)?.as_ref().ok()?.as_ref();
+
+        let mut unlisted_by = BTreeMap::<i32, Vec<i32>>::new();
+        for &broker in reports.keys() {
+            for &controller in
+                report_of(broker).iter().flat_map(|report| &report.unlisted_controllers)
+            {
+                unlisted_by.entry(controller).or_default().push(broker);
+            }
+        }
+
+        for (controller, brokers) in unlisted_by {
+            let only_observes = report_of(controller).is_some_and(|report| report.learns_voters);
+            if only_observes || !self.survey.is_running(controller) {
+                continue;
+            }
+
+            let detail = format!(
+                "controller {controller} is not in controller.quorum.voters of broker {}: a split of \
+                 the network can make two quorums, and lose records",
+                joined(brokers)
+            );
+            self.troubles.push(Trouble::new(Kind::VotersDiffer, detail).on(controller));
+        }
+    }
+
     fn add_reports(&mut self, reports: Responses<Option<Report>>) {
+        self.check_static_voters(&reports);
         self.check_hidden(&Vec::from_iter(reports.values().flatten().flatten()));
 
         for (node, report) in reports {

@@ -167,6 +167,15 @@ impl Survey {
             || observers.chain(self.voters()).any(|replica| replica.replica_id == node)
     }
 
+    /// Whether `node` is up as a broker, or follows or leads the quorum.
+    pub(super) fn is_running(&self, node: i32) -> bool {
+        let mut observers = self.quorum.iter().flat_map(|quorum| &quorum.state.observers);
+        self.is_up(node)
+            || self.live_voters.contains(&node)
+            || observers
+                .any(|observer| observer.replica_id == node && self.has_fetched_lately(observer))
+    }
+
     fn is_down(&self, node: i32) -> bool {
         self.brokers.iter().any(|broker| broker.id == node) && !self.is_up(node)
     }

@@ -16,6 +16,7 @@ pub const REPORT_KEY: &str = "ottla.broker.report";
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
     Quorum,
+    VotersDiffer,
     BrokerDown,
     VoterDown,
     Offline,
@@ -70,6 +71,10 @@ pub struct Report {
     pub hidden_faults: Option<HiddenFaults>,
     /// The offset up to which the broker has applied the metadata. `None` from an earlier release.
     pub metadata_end: Option<i64>,
+    /// The registered controllers that are none of this broker's static voters. Some may be gone.
+    pub unlisted_controllers: BTreeSet<i32>,
+    /// The node has its voters from the metadata log or from the leader, and not from its options.
+    pub learns_voters: bool,
 }
 
 /// Numbers of partitions.
@@ -130,6 +135,11 @@ impl Kind {
         match self {
             Kind::Quorum => {
                 "Start the controllers that are down, or repair the network between them."
+            }
+            Kind::VotersDiffer => {
+                "Give all nodes the controller.quorum.voters that the cluster began with. A node that is \
+                 not among them needs process.roles=broker, and no controller listener in listeners or \
+                 advertised.listeners. Restart the changed nodes one at a time."
             }
             Kind::BrokerDown => {
                 "Start the broker. If it will not return, see `ottla cluster decommission`."

@@ -6,7 +6,7 @@ use crate::admin::health::is_under_replicated;
 use crate::admin::health::stop::MIN_ISR;
 use crate::admin::health::trouble::{HiddenFaults, REPORT_KEY, Replication, Report};
 use crate::api::RequestContext;
-use crate::broker::trouble;
+use crate::broker::{Broker, trouble};
 use crate::metadata::authorizer::Access;
 use crate::protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsResponse, DescribeConfigsResult,
@@ -25,6 +25,7 @@ pub(super) async fn serve(ctx: &RequestContext, access: Access) -> DescribeConfi
             let mut report = trouble::report(&ctx.broker).await;
             report.metadata_end = Some(ctx.broker.image().provenance.end.0);
             add_hidden(ctx, &access, &mut report);
+            add_unlisted_controllers(&ctx.broker, &mut report);
             if !access.allows_cluster(Operation::DescribeConfigs) {
                 hide_details(&mut report);
             }
@@ -79,6 +80,28 @@ fn add_hidden(ctx: &RequestContext, access: &Access, report: &mut Report) {
     }
     report.hidden_partitions = Some(Vec::from_iter(counts));
     report.hidden_faults = Some(faults);
+}
+
+/// A controller with static voters counts itself among them. So if this node does not, the two
+/// count their majorities among different nodes.
+fn add_unlisted_controllers(broker: &Broker, report: &mut Report) {
+    report.learns_voters = broker.quorum().kraft_level() > 0
+        || broker.settings().config.controller_quorum_voters.is_empty();
+    if report.learns_voters {
+        return;
+    }
+
+    let image = broker.image();
+    let voters = broker.quorum().other_voters();
+    for controller in image.controllers.values().filter(|other| other.id != broker.node()) {
+        // A registration outlives the role. One process registers both roles with one incarnation.
+        let is_only_broker = image
+            .broker(controller.id)
+            .is_some_and(|registered| registered.incarnation != controller.incarnation);
+        if !is_only_broker && voters.iter().all(|voter| voter.id != controller.id) {
+            report.unlisted_controllers.insert(controller.id.0);
+        }
+    }
 }
 
 /// They name URLs and listeners.
