@@ -142,26 +142,44 @@ impl Kind {
                  advertised.listeners. Restart the changed nodes one at a time."
             }
             Kind::BrokerDown => {
-                "Start the broker. If it will not return, see `ottla cluster decommission`."
+                "Start the broker. If it will not return, run `ottla cluster decommission NODE`."
             }
-            Kind::VoterDown => "Start the controller, or replace it with `ottla cluster voters`.",
-            Kind::Offline => "Start a broker with a replica: `ottla topic describe` names them.",
+            Kind::VoterDown => {
+                "Start the controller. If it will not return, or has a new disk, run `ottla \
+                 cluster voters remove NODE`, and for its successor `ottla cluster voters add \
+                 NODE`. A static voter needs only a successor with its id and address."
+            }
+            Kind::Offline => {
+                "Start a broker with a replica: `ottla topic describe --unavailable` names them. \
+                 If their disks are lost, `ottla cluster elect --unclean` gives up the missing \
+                 records. For a broker that will not return, first run `ottla cluster unregister \
+                 NODE` and `ottla cluster drain NODE --no-wait`."
+            }
             Kind::UnderMinIsr => {
-                "Wait for the other replicas, or add one with `ottla cluster reassign`."
+                "Wait for the other replicas, or add one with `ottla cluster reassign TOPIC \
+                 --replication-factor N`."
             }
-            Kind::Unreplicated => "Add replicas with `ottla cluster reassign`.",
+            Kind::Unreplicated => {
+                "Add replicas with `ottla cluster reassign TOPIC --replication-factor N`."
+            }
             Kind::DiskOffline => "Repair or replace the disk, and restart the broker.",
             Kind::DiskFull => {
-                "Enlarge the disk, or free space: see `ottla topic sizes` and `ottla topic trim`."
+                "Enlarge the disk, or free space: `ottla topic sizes` shows what takes it, and \
+                 `ottla topic trim TOPIC --before OFFSET` deletes records."
             }
             Kind::DiskSlow => {
-                "Check the disk and the load of its machine. `ottla cluster drain` moves the replicas away."
+                "Check the disk and the load of its machine. `ottla cluster drain NODE` moves the \
+                 replicas away."
             }
             Kind::ReplicaDamaged => {
-                "Keep the other replicas up, so that it is copied again. If there is none, see `ottla log verify`."
+                "Keep the other replicas up, so that it is copied again. If there is none, stop \
+                 the broker, and put back the files that `ottla log verify DIR` names, or give up \
+                 the topic with `ottla topic delete TOPIC`."
             }
             Kind::UnderReplicated => {
-                "Wait while replicas catch up. `ottla topic describe --under-replicated` shows which are behind."
+                "Wait while replicas catch up. `ottla topic describe --under-replicated` shows \
+                 which are behind. If their broker will not return, run `ottla cluster drain \
+                 NODE`."
             }
             Kind::BackupBehind => {
                 "Bring back the object store and all partitions, then run `ottla backup now`."
@@ -178,10 +196,12 @@ impl Kind {
                  Look for a client that takes a new group or transactional id each time."
             }
             Kind::TransactionBlocked => {
-                "Find it with `ottla txn find-hanging`, and end it with `ottla txn abort`."
+                "Find it with `ottla txn find-hanging`, and end it with `ottla txn abort \
+                 --hanging TOPIC:N --offset OFFSET`."
             }
             Kind::CompactionFailing => {
-                "The broker's log names the cause. `ottla log verify` finds damaged segments."
+                "The broker's log names the cause. `ottla log verify DIR` finds damaged segments: \
+                 stop the broker, put them back, and start it."
             }
             Kind::CertificateExpiring => {
                 "Replace the keystore file. The broker loads it without a restart."

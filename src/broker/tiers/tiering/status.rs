@@ -91,7 +91,7 @@ fn damage_of(led: &LedManifest) -> Option<String> {
         status.damaged.get(&segment.upload()).map(|error| (segment.end, error))
     })?;
     Some(format!(
-        "{}: {error}; put it back, or give up the records with `ottla topic trim --before {end}`",
-        led.partition
+        "{}: {error}; put it back, or give up the records with `ottla topic trim --before {end} {}:{}`",
+        led.partition, led.partition.topic, led.partition.index
     ))
 }
