@@ -5,6 +5,5 @@ pub(crate) mod corrupt_batches;
 pub(crate) mod damaged_replicas;
 mod directory_assignments;
 pub(crate) mod isr;
-pub(crate) mod moved_logs;
 pub(crate) mod replica_fetchers;
 pub(crate) mod scrubber;

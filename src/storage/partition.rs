@@ -32,7 +32,7 @@ use crate::log::small_appends::Unflushed;
 use crate::log::write_error::WriteError;
 use crate::metadata::topic::PartitionRegistration;
 use crate::partition::changes::ChangedPartitions;
-use crate::partition::corruption::{FirstScrub, ReportedSegments};
+use crate::partition::corruption::ReportedSegments;
 use crate::partition::cut::CutGate;
 use crate::partition::eviction::Eviction;
 use crate::partition::isr_changes::IsrChanges;
@@ -88,7 +88,6 @@ pub struct Partition {
     /// The log is being compacted or repaired, and retention must not delete its segments meanwhile.
     is_retention_paused: AtomicBool,
     is_outdated: AtomicBool,
-    first_scrub: Mutex<FirstScrub>,
     /// Set on a broker with a backup.
     cut_gate: OnceLock<Arc<CutGate>>,
     state: Mutex<StoredState>,
@@ -161,7 +160,6 @@ impl Partition {
         // The checkpoint of the high watermark may be older than the start of the log.
         let high_watermark = high_watermark.max(log.start());
         let replica = Replica::new(local_id, &config, high_watermark, log.end());
-        let first_scrub = if log.start() < log.end() { FirstScrub::Due } else { FirstScrub::Done };
         let mut state = State {
             log,
             replica,
@@ -197,7 +195,6 @@ impl Partition {
             cut_gate: OnceLock::new(),
             is_retention_paused: AtomicBool::new(false),
             is_outdated: AtomicBool::new(false),
-            first_scrub: Mutex::new(first_scrub),
             state: Mutex::new(StoredState::Unpacked(Box::new(state), Usage::Unlisted)),
         };
         partition.check_first_segment();

@@ -23,7 +23,7 @@ use crate::partition::Partition;
 use crate::partition::cut::CutGate;
 use crate::partition::isr_changes::IsrChanges;
 use crate::partition::replica::confirmation::LastStop;
-use crate::storage::delete::{Deletions, MovedLog};
+use crate::storage::delete::Deletions;
 use crate::storage::ended_epochs::EndedEpochs;
 use crate::storage::replicas::Replicas;
 use crate::storage::throttle::ReplicationThrottle;
@@ -32,7 +32,7 @@ use crate::types::NodeId;
 mod apply;
 mod checkpoint;
 mod clean;
-pub mod delete;
+mod delete;
 mod ended_epochs;
 mod health;
 mod intact_copies;
@@ -51,7 +51,6 @@ pub mod throttle;
 pub mod topic_configs;
 mod truncate;
 mod truncated_records;
-pub mod vouching;
 
 /// Why this broker does not serve a partition of an existing topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -75,8 +74,6 @@ pub enum Change<'a> {
     LogStart(&'a Partition),
     /// A move has ended, and the replica was not served for a moment. It may be another `Partition` now.
     Moved(&'a TopicPartition),
-    /// These replicas have left for other brokers, and their files are the owner's to remove.
-    MovedAway(Vec<MovedLog>),
     /// A directory has become suspect, impaired, healthy or offline.
     Health,
     /// Writes to an impaired directory hang, and with them the threads of some requests.
@@ -103,8 +100,6 @@ pub struct Storage {
     deletions: Deletions,
     /// Held by the directory whose logs are being cleaned.
     cleaner_turn: tokio::sync::Mutex<()>,
-    /// Held by the replica that is scrubbed for a move.
-    scrub_turn: Arc<tokio::sync::Mutex<()>>,
     /// One for each directory that is being cleaned.
     cleanings: Mutex<Vec<Arc<clean::History>>>,
     is_metadata_stalled: AtomicBool,
@@ -145,7 +140,6 @@ impl Storage {
             isr_changes: Arc::default(),
             deletions: Deletions::default(),
             cleaner_turn: tokio::sync::Mutex::default(),
-            scrub_turn: Arc::default(),
             is_metadata_stalled: AtomicBool::new(false),
             has_outdated: AtomicBool::new(false),
             copy_throttle: ReplicationThrottle::default(),

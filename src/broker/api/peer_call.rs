@@ -31,16 +31,7 @@ async fn serve(ctx: &RequestContext, call: &[u8]) -> Result<Bytes, ErrorCode> {
         PeerCall::Batches(id, offsets) => Box::pin(ctx.broker.storage().read_intact(id, offsets))
             .await
             .map_or(PeerReply::Refused, PeerReply::Batches),
-        PeerCall::Integrity(ids) => {
-            let storage = ctx.broker.storage();
-            PeerReply::Integrity(ids.into_iter().map(|id| storage.integrity(id)).collect())
-        }
-        PeerCall::Scrub(ids) => {
-            for id in ids {
-                ctx.broker.storage().scrub_soon(id);
-            }
-            PeerReply::Done
-        }
+        PeerCall::Integrity(_) | PeerCall::Scrub(_) => PeerReply::Refused,
         PeerCall::NextRecord(id, from) => match ctx.broker.storage().partitions.get(id) {
             Some(partition) => {
                 partition.next_record(from).await.map_or(PeerReply::Refused, PeerReply::NextRecord)

@@ -43,7 +43,6 @@ use crate::quorum::driver::Quorum;
 use crate::replication::corrupt_batches::BatchRepair;
 use crate::replication::damaged_replicas::ReplicaRepair;
 use crate::replication::isr::IsrUpdates;
-use crate::replication::moved_logs;
 use crate::replication::replica_fetchers::ReplicaFetchers;
 use crate::replication::scrubber;
 use crate::security::budget::{Budget, Threads};
@@ -290,7 +289,6 @@ impl Broker {
             Change::Role(partition) => self.fetchers.update_fetcher(partition),
             Change::LogStart(partition) => self.fetchers.send_log_start_to_leader(partition),
             Change::Moved(name) => self.coordinators.reload_coordinator(name),
-            Change::MovedAway(logs) => moved_logs::release(&self.cluster, &self.storage, logs),
             Change::Health => {
                 self.health_changed.notify_one();
                 self.repair.health_changed.notify_one();

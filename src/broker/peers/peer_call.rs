@@ -23,7 +23,6 @@ use crate::remote::deletion::Thinning;
 use crate::remote::point::{PartitionPoint, PointId};
 use crate::schema::content::{Resolved, SchemaKey};
 use crate::schema::rest;
-use crate::storage::vouching::Integrity;
 use crate::types::{Offset, TopicIdPartition};
 
 /// No request of Kafka begins so. The digit is the version of `PeerCall` and `PeerReply`.
@@ -45,9 +44,9 @@ pub(crate) enum PeerCall {
     Schemas(SchemaCall),
     /// For a replica whose own batches at these offsets are corrupt.
     Batches(TopicIdPartition, Range<Offset>),
-    /// For a broker that is about to delete its replicas of these partitions.
+    /// Retired, and refused. Only brokers with the feature `ottla.integrity` get this call.
     Integrity(Vec<TopicIdPartition>),
-    /// For the same broker, if no replica of these partitions is known to be whole.
+    /// Retired with `Integrity`. Both keep their positions, which no later call may take.
     Scrub(Vec<TopicIdPartition>),
 }
 
@@ -103,7 +102,9 @@ pub enum PeerReply {
     Refused,
     Done,
     Producers(Vec<u8>),
-    Held { cut: u64 },
+    Held {
+        cut: u64,
+    },
     Packed(Vec<(TopicIdPartition, PartitionPoint)>),
     Point(PointId),
     RetentionMs(i64),
@@ -113,7 +114,8 @@ pub enum PeerReply {
     Rest(rest::Reply),
     Schema(Resolution),
     Batches(ReplicaExcerpt),
-    Integrity(Vec<Integrity>),
+    /// Retired: the variant only keeps its position.
+    Integrity,
 }
 
 impl ClusterView {

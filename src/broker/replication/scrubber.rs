@@ -92,6 +92,5 @@ impl Scrubber {
             let cost = step.bytes.max(STEP_COST_MIN) as f64;
             clock.sleep(Duration::from_secs_f64(cost / self.bytes_per_second)).await;
         }
-        partition.on_scrubbed();
     }
 }

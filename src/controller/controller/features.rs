@@ -20,9 +20,6 @@ pub const OBJECT_STORE_PAGES: i16 = 2;
 pub const BACKUP: &str = "ottla.backup";
 /// A broker that has the schema registry, and validates schemas, names this.
 pub(crate) const SCHEMAS: &str = "ottla.schemas";
-/// A broker that keeps account of damage, and tells its peers which replicas are whole, names this.
-#[doc(hidden)]
-pub const INTEGRITY: &str = "ottla.integrity";
 
 pub struct Feature {
     pub name: &'static str,
@@ -94,11 +91,6 @@ pub fn schemas() -> broker_registration_request::Feature {
         min_supported_version: 0,
         max_supported_version: 1,
     }
-}
-
-#[doc(hidden)]
-pub fn integrity() -> broker_registration_request::Feature {
-    broker_registration_request::Feature { name: Text::new(INTEGRITY), ..schemas() }
 }
 
 /// The supported ranges, for ControllerRegistration.

@@ -624,7 +624,7 @@ fn registration_request(
         listeners: endpoints.iter().map(registration::listener).collect(),
         features: features::of_broker()
             .into_iter()
-            .chain([features::schemas(), features::integrity()])
+            .chain([features::schemas()])
             .chain(config.object_store_url.as_ref().map(|_| features::object_store()))
             .chain(config.object_store_url.as_ref().map(|_| features::backup(config.backup_enable)))
             .collect(),

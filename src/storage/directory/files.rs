@@ -168,17 +168,6 @@ impl DirectoryFiles {
         Ok(renamed)
     }
 
-    /// Renames a stray log to a deleted one, which a start removes.
-    pub(crate) fn mark_stray_deleted(
-        &self,
-        stray: &Path,
-        name: &TopicPartition,
-    ) -> io::Result<PathBuf> {
-        let deleted = self.new_path(name, LogState::Deleted);
-        self.env.disk().rename(stray, &deleted)?;
-        Ok(deleted)
-    }
-
     /// A path that was never used, for a directory of this log in `state`.
     pub(crate) fn new_path(&self, name: &TopicPartition, state: LogState) -> PathBuf {
         assert!(state != LogState::Live, "a log in use keeps its name");

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io;
 use std::ops::Range;
-use std::sync::MutexGuard;
 
 use serde::{Deserialize, Serialize};
 
@@ -68,14 +67,6 @@ pub struct ReplicaExcerpt {
     pub log_end: Offset,
     /// The replica knows of no damage of its own.
     pub is_whole: bool,
-}
-
-/// The scrub of the batches that a log had when it was opened (`storage/vouching`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FirstScrub {
-    Due,
-    Queued,
-    Done,
 }
 
 /// How far the scrubber has read a log.
@@ -157,21 +148,6 @@ impl Partition {
     /// Has the segment with `offset` verified, and repaired if it is damaged.
     pub fn report_corruption(&self, offset: Offset) {
         self.queue_survey(&mut self.lock(), offset);
-    }
-
-    /// Whether a segment was reported, and not found intact since.
-    pub(crate) fn has_reported_segment(&self) -> bool {
-        // A partition with a report is not packed.
-        self.lock_if_unpacked().is_some_and(|state| !state.reported.is_empty())
-    }
-
-    pub(crate) fn first_scrub(&self) -> MutexGuard<'_, FirstScrub> {
-        self.first_scrub.lock().expect("nothing panics while it holds the state of the scrub")
-    }
-
-    /// To be called when a pass of the scrubber has read the log from its start to its end.
-    pub fn on_scrubbed(&self) {
-        *self.first_scrub() = FirstScrub::Done;
     }
 
     pub(super) fn queue_survey(&self, state: &mut State, offset: Offset) {

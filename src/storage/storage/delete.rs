@@ -6,14 +6,9 @@
 //! | 1. The checkpoints lose the entries of the log | a stray log, which it quarantines |
 //! | 2. The log is renamed to `-delete` | a deleted log, which it removes |
 //! | 3. Its files are removed | nothing |
-//!
-//! The log of a partition that lives on elsewhere may have the last good copy of a batch. Step 2
-//! renames it to `-stray`, which no start removes, and the owner of the storage decides (`MovedLog`).
-//! On a full disk such a log keeps its name, and step 0 waits for that decision.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -45,55 +40,10 @@ struct Removal {
     topic_id: TopicId,
     name: TopicPartition,
     rename_to: LogState,
-    /// The partition lives on, on other brokers, and none of them has vouched for its copy yet.
-    is_moved: bool,
     /// Set if it was open: tasks may still use its files.
     partition: Option<Arc<Partition>>,
     /// Set if a blocked write has kept the partition from being closed.
     pending_close: Option<Unavailable>,
-}
-
-/// The log of a partition that has moved to other brokers. It stays, and repairs read it, unless
-/// `remove_all` gets it.
-pub struct MovedLog {
-    pub id: TopicIdPartition,
-    name: TopicPartition,
-    directory: Arc<LogDirectory>,
-    path: PathBuf,
-    delay: Duration,
-}
-
-impl Removal {
-    /// Whether the files must stay until `MovedLog::remove_all`.
-    fn awaits_release(&self) -> bool {
-        self.is_moved && self.rename_to == LogState::Deleted
-    }
-}
-
-impl MovedLog {
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// The caller does not hold `lock_replicas`.
-    pub async fn remove_all(logs: Vec<MovedLog>, storage: &Arc<Storage>) {
-        let mut unrenamed = Vec::new();
-        for log in logs {
-            let files = &log.directory.files;
-            if log.path == files.log_path(&log.name) {
-                unrenamed.push(log);
-                continue;
-            }
-
-            // The new name only lets a later start finish the removal.
-            let path = files.mark_stray_deleted(&log.path, &log.name).unwrap_or(log.path);
-            files.remove_log_later(path, log.delay);
-        }
-
-        if !unrenamed.is_empty() {
-            storage.delete_released(&unrenamed).await;
-        }
-    }
 }
 
 /// How many deletions are under way for each name. No log may take such a name, not even one of another topic.
@@ -169,7 +119,6 @@ impl Storage {
                         topic_id,
                         name,
                         rename_to: LogState::Deleted,
-                        is_moved: image.partition(topic_id, log.index).is_some(),
                         partition: None,
                         pending_close: None,
                     }),
@@ -202,7 +151,6 @@ impl Storage {
                 topic_id: id.0,
                 name,
                 rename_to: LogState::Deleted,
-                is_moved: matches!(why, Unavailable::MovedAway),
                 partition: Some(partition),
                 pending_close: (!is_responsive).then(|| why.clone()),
             };
@@ -247,46 +195,11 @@ impl Storage {
                         topic_id,
                         name,
                         rename_to,
-                        is_moved: image.partition(id.0, id.1).is_some(),
                         partition: None,
                         pending_close: None,
                     });
                 }
             }
-            if !logs.is_empty() {
-                self.delete_logs(directory, logs).await;
-            }
-        }
-    }
-
-    /// Deletes moved logs that a full disk has left under their own names. They go together,
-    /// because one alone may not free enough room for the checkpoints.
-    async fn delete_released(self: &Arc<Self>, released: &[MovedLog]) {
-        let _locked = self.lock_replicas().await;
-        let image = self.image();
-
-        for directory in self.directories.iter().filter(|_| !self.is_stopping()) {
-            let mut logs = Vec::new();
-            for log in released.iter().filter(|log| Arc::ptr_eq(&log.directory, directory)) {
-                // The replica may have come back, or a retry may have renamed the log.
-                if !self.partitions.is_undeleted(directory, log.id)
-                    || self.is_name_in_use(directory, &log.name, &image)
-                {
-                    continue;
-                }
-
-                self.partitions.apply(directory, log.id, ReplicaEvent::Removed);
-                directory.remove_entries(&log.name);
-                logs.push(Removal {
-                    topic_id: log.id.0,
-                    name: log.name.clone(),
-                    rename_to: LogState::Deleted,
-                    is_moved: false,
-                    partition: None,
-                    pending_close: None,
-                });
-            }
-
             if !logs.is_empty() {
                 self.delete_logs(directory, logs).await;
             }
@@ -348,14 +261,8 @@ impl Storage {
         let open: Vec<Arc<dyn Flushable>> = open.map(|partition| partition as _).collect();
         _ = directory.flusher.leave_journal(&open).await;
 
-        let forgotten = self.forget_logs(&directory, &logs).await;
         let is_done =
-            forgotten == CheckpointOutcome::Written && rename_logs(&self, &directory, &logs).await;
-        let unrenamed = match forgotten {
-            CheckpointOutcome::DiskFull => moved_logs_in_place(&directory, &logs).await,
-            _ => Vec::new(),
-        };
-
+            self.forget_logs(&directory, &logs).await && rename_logs(&directory, &logs).await;
         for Removal { topic_id, name, rename_to, .. } in &logs {
             match is_done {
                 true => self.partitions.apply(
@@ -367,18 +274,13 @@ impl Storage {
             }
         }
         self.deletions.count(&directory, &logs, -1);
-
-        if !unrenamed.is_empty() {
-            self.report(Change::MovedAway(unrenamed));
-        }
     }
 
     /// Steps 0 and 1. The logs keep their names meanwhile, so that a later start knows whose entries these are.
-    async fn forget_logs(&self, directory: &LogDirectory, logs: &[Removal]) -> CheckpointOutcome {
+    async fn forget_logs(&self, directory: &LogDirectory, logs: &[Removal]) -> bool {
         // A log that has moved must keep its mark as long as its name.
         let may_empty = |log: &&Removal| {
             log.rename_to == LogState::Deleted
-                && !log.awaits_release()
                 && (log.partition.is_some()
                     || directory.files.is_marked_moved(&log.name).is_ok_and(|it| !it))
         };
@@ -398,54 +300,20 @@ impl Storage {
             }
             self.env.clock().sleep(DISK_FULL_RETRY_INTERVAL).await;
             done = self.rewrite_checkpoints(directory).await;
-
-            // The room may have to come from the moved logs, which are released only after this.
-            if logs.iter().any(Removal::awaits_release) {
-                break;
-            }
         }
-        done
+        done == CheckpointOutcome::Written
     }
-}
-
-/// The moved ones among `logs`, which still have their own names.
-async fn moved_logs_in_place(directory: &Arc<LogDirectory>, logs: &[Removal]) -> Vec<MovedLog> {
-    let mut moved = Vec::new();
-    for log in logs.iter().filter(|log| log.awaits_release()) {
-        if let Some(partition) = &log.partition {
-            partition.wait_until_unused().await;
-        }
-
-        moved.push(MovedLog {
-            id: (log.topic_id, log.name.partition),
-            name: log.name.clone(),
-            directory: directory.clone(),
-            path: directory.files.log_path(&log.name),
-            delay: Duration::ZERO,
-        });
-    }
-    moved
 }
 
 /// Steps 2 and 3. Returns false if some of the logs may still have their names after a restart.
-async fn rename_logs(storage: &Storage, directory: &Arc<LogDirectory>, logs: &[Removal]) -> bool {
+async fn rename_logs(directory: &LogDirectory, logs: &[Removal]) -> bool {
     let (mut deleted, mut is_complete) = (Vec::with_capacity(logs.len()), true);
-    let mut moved = Vec::new();
-    for log in logs {
-        let Removal { topic_id, name, rename_to, partition, .. } = log;
+    for Removal { name, rename_to, partition, .. } in logs {
         if let Some(partition) = partition {
             partition.wait_until_unused().await;
         }
         let delay = partition.as_deref().map_or(Duration::ZERO, Partition::file_delete_delay);
-        let state = if log.awaits_release() { LogState::Stray } else { *rename_to };
-        match directory.files.rename_log(name, state) {
-            Ok(path) if log.awaits_release() => moved.push(MovedLog {
-                id: (*topic_id, name.partition),
-                name: name.clone(),
-                directory: directory.clone(),
-                path,
-                delay,
-            }),
+        match directory.files.rename_log(name, *rename_to) {
             Ok(path) if *rename_to == LogState::Deleted => deleted.push((path, delay)),
             Ok(path) => warn!(log = %name, renamed = %path.display(), "stray log renamed"),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -464,9 +332,6 @@ async fn rename_logs(storage: &Storage, directory: &Arc<LogDirectory>, logs: &[R
     }
     for (path, delay) in deleted {
         directory.files.remove_log_later(path, delay);
-    }
-    if !moved.is_empty() {
-        storage.report(Change::MovedAway(moved));
     }
     is_complete
 }

@@ -29,16 +29,11 @@ struct State {
     /// Names that have several addresses, which differ in their ports.
     names: BTreeMap<String, Vec<u16>>,
     ports_drawn: u16,
-    request_faults: Arc<Mutex<RequestFaults>>,
+    lost_request: LostRequest,
 }
 
-#[derive(Default)]
-struct RequestFaults {
-    /// The API key of the next request that gets lost.
-    lost: Option<i16>,
-    /// The API key of the requests that break their connections.
-    reset: Option<i16>,
-}
+/// The API key of the next request that gets lost.
+type LostRequest = Arc<Mutex<Option<i16>>>;
 
 pub struct MemoryListener {
     net: MemoryNet,
@@ -65,7 +60,7 @@ struct Contents {
     writer: Option<Waker>,
     reads: u64,
     writes: u64,
-    request_faults: Arc<Mutex<RequestFaults>>,
+    lost_request: LostRequest,
 }
 
 pub struct MemoryReader(Pipe);
@@ -111,12 +106,7 @@ impl MemoryNet {
 
     /// The next request of this API never arrives, and its connection stays open.
     pub fn lose_request(&self, key: i16) {
-        self.state().request_faults.lock().unwrap().lost = Some(key);
-    }
-
-    /// From now on each request of this API breaks its connection. `None` ends that.
-    pub fn reset_at_requests(&self, key: Option<i16>) {
-        self.state().request_faults.lock().unwrap().reset = key;
+        *self.state().lost_request.lock().unwrap() = Some(key);
     }
 
     /// From now on the name stands for these ports, whichever is asked for.
@@ -165,7 +155,7 @@ impl Net for MemoryNet {
     async fn connect(&self, to: SocketAddr) -> io::Result<MemoryConn> {
         let from = SocketAddr::from((Ipv4Addr::LOCALHOST, self.draw_port()));
         let (there, back) = (Pipe::default(), Pipe::default());
-        there.contents().request_faults = self.state().request_faults.clone();
+        there.contents().lost_request = self.state().lost_request.clone();
         let conn = |local, peer, reads: &Pipe, writes: &Pipe| MemoryConn {
             local,
             peer,
@@ -254,11 +244,8 @@ impl AsyncWrite for MemoryWriter {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
         let key = parts.first().and_then(|frame| frame.get(4..6));
-        let is_of = |api: i16| key == Some(&api.to_be_bytes());
-        if contents.request_faults.lock().unwrap().reset.is_some_and(is_of) {
-            return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
-        }
-        if contents.request_faults.lock().unwrap().lost.take_if(|api| is_of(*api)).is_some() {
+        let is_lost = |lost: &mut i16| key == Some(&lost.to_be_bytes());
+        if contents.lost_request.lock().unwrap().take_if(is_lost).is_some() {
             return Poll::Ready(Ok(parts.iter().map(|part| part.len()).sum()));
         }
         let (before, mut room) = (contents.bytes.len(), PIPE_BYTES - contents.bytes.len());

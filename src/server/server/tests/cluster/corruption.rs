@@ -18,8 +18,6 @@ const LOW_EPOCH: usize = 15;
 const MAGIC: usize = 16;
 const RECORDS: usize = 70;
 
-const ENVELOPE: i16 = 58;
-
 const SCRUBBED: (&str, &str) = ("log.scrub.interval.ms", "500");
 const PROMPT_DELETION: (&str, &str) = ("log.segment.delete.delay.ms", "0");
 const PATIENT_LEADER: (&str, &str) = ("replica.lag.time.max.ms", "3600000");
@@ -42,18 +40,6 @@ impl Written {
         let mut written = Written { cluster, old, writer, intact: Vec::new() };
         written.intact = written.segment(1);
         written
-    }
-
-    /// Broker 1 knows of a corrupt batch, and has no room to repair it. Broker 2 has it intact.
-    async fn with_unrepaired_batch() -> Written {
-        let test = Written::on(&[1, 2], &[SCRUBBED, PROMPT_DELETION]).await;
-        test.disk(1).set_fault(|path| {
-            (path.extension()? == "cleaned").then_some(std::io::ErrorKind::StorageFull)
-        });
-
-        test.corrupt(1, 4, RECORDS);
-        sleep(HIGH_WATERMARKS_CHECKPOINTED).await;
-        test
     }
 
     fn disk(&self, id: usize) -> &MemoryDisk {
@@ -340,33 +326,6 @@ fn the_only_copy_keeps_the_intact_batches_behind_damage_that_was_synced() {
 }
 
 #[test]
-fn a_move_keeps_the_removed_replica_only_if_one_that_stays_has_known_damage() {
-    run(async {
-        for is_damaged in [false, true] {
-            let options = [SCRUBBED, ("log.segment.delete.delay.ms", "0")];
-            let test = Written::on(&[1, 2], &options).await;
-
-            // Without room the leader cannot repair the batch before the move.
-            test.disk(1).set_fault(|path| {
-                (path.extension()? == "cleaned").then_some(std::io::ErrorKind::StorageFull)
-            });
-            if is_damaged {
-                test.corrupt(1, 4, RECORDS);
-            }
-            sleep(Duration::from_secs(3)).await;
-
-            test.cluster.begin_move(&test.old, &[1]).await;
-            wait_until("the replica has left", || test.segment(2).is_empty()).await;
-            sleep(Duration::from_secs(15)).await;
-            assert_eq!((test.has_files(2), test.has_stray(2)), (is_damaged, is_damaged));
-
-            test.disk(1).set_fault(|_| None);
-            wait_until("the leader is intact", || test.segment(1) == test.intact).await;
-        }
-    });
-}
-
-#[test]
 fn the_only_copy_is_opened_when_it_is_cut_at_its_damage_as_the_manual_says() {
     run(async {
         let mut test = Written::on(&[1], &[]).await;
@@ -402,109 +361,19 @@ fn a_replica_that_has_lost_its_end_does_not_outvote_those_that_await_a_repair() 
 }
 
 #[test]
-fn a_move_keeps_the_removed_replica_if_none_that_stays_answers() {
+fn a_start_finishes_the_removal_of_a_moved_replica() {
     run(async {
-        let mut test = Written::on(&[1, 2], &[("log.segment.delete.delay.ms", "0")]).await;
-
-        // The first question after the rename of the log is lost, and then the leader dies.
-        let mut net = Some(test.cluster.env.net().clone());
-        test.disk(2).set_hook(move |disk, _| {
-            if let Some(net) = net.take_if(|_| disk.contents(Path::new(OLD)).is_none()) {
-                net.lose_request(ENVELOPE);
-            }
-            Ok(())
-        });
-
-        test.cluster.begin_move(&test.old, &[1]).await;
-        wait_until("the replica has left", || test.segment(2).is_empty()).await;
-        test.cluster.kill(1);
-
-        sleep(Duration::from_secs(15)).await;
-        assert!(test.has_stray(2));
-    });
-}
-
-#[test]
-fn a_damaged_replica_whose_connections_break_is_not_taken_for_one_of_kafka() {
-    run(async {
-        let test = Written::with_unrepaired_batch().await;
-
-        // The move itself may need an Envelope, so the connections break only after the rename.
-        let mut net = Some(test.cluster.env.net().clone());
-        test.disk(2).set_hook(move |disk, _| {
-            if let Some(net) = net.take_if(|_| disk.contents(Path::new(OLD)).is_none()) {
-                net.reset_at_requests(Some(ENVELOPE));
-            }
-            Ok(())
-        });
-
-        test.cluster.begin_move(&test.old, &[1]).await;
-        sleep(Duration::from_secs(15)).await;
-        assert!(test.has_stray(2));
-
-        test.cluster.env.net().reset_at_requests(None);
-        test.disk(1).set_fault(|_| None);
-        wait_until("the leader is intact", || test.segment(1) == test.intact).await;
-    });
-}
-
-#[test]
-fn a_restarted_replica_is_scrubbed_before_a_move_relies_on_it() {
-    run(async {
-        for is_damaged in [false, true] {
-            let options = [PROMPT_DELETION, ("log.scrub.interval.ms", "0")];
-            let mut test = Written::on(&[1, 2], &options).await;
-            let disk = test.cluster.stop(1).await;
-            test.cluster.start_node(1, disk);
-            test.cluster.wait_until_ready().await;
-            test.cluster.wait_for_isr(&test.old, 2).await;
-            if is_damaged {
-                test.corrupt(1, 4, RECORDS);
-            }
-
-            test.cluster.begin_move(&test.old, &[1]).await;
-
-            wait_until("the replica that stays is intact", || test.segment(1) == test.intact).await;
-            wait_until("the removed log is deleted", || !test.has_files(2)).await;
-        }
-    });
-}
-
-#[test]
-fn a_removed_replica_with_the_last_good_copy_outlives_a_crash_of_its_broker() {
-    run(async {
-        let mut test = Written::with_unrepaired_batch().await;
-        test.cluster.begin_move(&test.old, &[1]).await;
-        wait_until("the replica has left", || test.segment(2).is_empty()).await;
-
-        let disk = test.cluster.kill(2);
-        test.cluster.start_node(2, disk);
+        let mut test = Written::on(&[1, 2], &[PROMPT_DELETION]).await;
+        let disk = test.cluster.stop(1).await;
+        test.cluster.start_node(1, disk);
         test.cluster.wait_until_ready().await;
-
-        test.disk(1).set_fault(|_| None);
-        wait_until("the leader is intact", || test.segment(1) == test.intact).await;
-    });
-}
-
-#[test]
-fn a_full_disk_empties_a_removed_replica_only_when_one_that_stays_is_whole() {
-    run(async {
-        let test = Written::with_unrepaired_batch().await;
-        test.disk(2).set_fault(|path| {
-            let is_checkpoint = path.to_string_lossy().ends_with("offset-checkpoint.tmp");
-            is_checkpoint.then_some(std::io::ErrorKind::StorageFull)
-        });
+        test.cluster.wait_for_isr(&test.old, 2).await;
 
         test.cluster.begin_move(&test.old, &[1]).await;
-        sleep(Duration::from_secs(15)).await;
-        assert_eq!(test.segment(2), test.intact);
+        wait_until("the replica has left", || test.segment(2).is_empty()).await;
+        let disk = test.cluster.stop(2).await;
+        test.cluster.start_node(2, disk);
 
-        test.disk(1).set_fault(|_| None);
-        sleep(Duration::from_secs(130)).await;
-        assert_eq!(test.segment(1), test.intact);
-        assert!(test.segment(2).is_empty());
-
-        test.disk(2).set_fault(|_| None);
         wait_until("the removed log is deleted", || !test.has_files(2)).await;
     });
 }
