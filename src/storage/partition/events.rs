@@ -169,6 +169,11 @@ impl Partition {
             return;
         }
 
+        // The directory may have lost its name during the read.
+        if state.is_deleted() {
+            return;
+        }
+
         // A search may fail in a later segment than it began in.
         let from = match error {
             ReadError::Damaged { base, .. } => from.max(*base),

@@ -262,3 +262,13 @@ async fn an_upload_that_compaction_overtakes_reports_no_damage() {
     assert_eq!(read.await.unwrap().len(), 2);
     assert!(hosted.0.lock().damage_reported.is_empty());
 }
+
+#[tokio::test]
+async fn the_missing_files_of_a_replica_that_has_moved_away_are_no_damage() {
+    let Hosted(partition, _) = Hosted::with_segments(2).await;
+    partition.on_deleted(Unavailable::MovedAway);
+
+    let mut state = partition.lock();
+    partition.report_damage(&mut state, Offset(0), &ReadError::SegmentMissing);
+    assert!(state.reported.is_empty() && state.damage_reported.is_empty());
+}
