@@ -37,6 +37,8 @@ pub struct IndexCheck {
     offsets: StoredIndex,
     times: StoredIndex,
     largest_timestamp_ms: i64,
+    /// Set by `txn_index_matches`. Only a corrupt file is replaced with a warning.
+    is_txn_index_corrupt: bool,
 }
 
 /// Which batches have an entry depends on restarts and on earlier options. So a file may differ
@@ -77,7 +79,9 @@ impl<E: Env> Log<E> {
 
         self.segments.set_txn_index(base, TxnChecksum::of(&bytes));
         self.pending_checkpoint.on_txn_index_rewritten(file);
-        warn_rebuilt(&path);
+        if check.is_txn_index_corrupt {
+            warn_rebuilt(&path);
+        }
         Ok(())
     }
 
@@ -112,12 +116,13 @@ impl<E: Env> SegmentToCheck<E> {
             offsets: self.stored(FileKind::Index).await?,
             times: self.stored(FileKind::TimeIndex).await?,
             largest_timestamp_ms: NO_TIMESTAMP,
+            is_txn_index_corrupt: true,
         })
     }
 
     /// Reads on to the offset `until`.
     pub async fn read(&self, check: &mut IndexCheck, until: Offset) -> Result<(), ReadError> {
-        let IndexCheck { deriver, offsets, times, largest_timestamp_ms } = check;
+        let IndexCheck { deriver, offsets, times, largest_timestamp_ms, .. } = check;
         let mut confirm = |place: OffsetEntry, timestamp_ms: i64| {
             let last = place.last.to_be_bytes();
             offsets.confirm(&last, &place.position.to_be_bytes());
@@ -134,10 +139,13 @@ impl<E: Env> SegmentToCheck<E> {
     }
 
     /// To be called after the last batch.
-    pub async fn txn_index_matches(&self, check: &IndexCheck) -> Result<bool, ReadError> {
+    pub async fn txn_index_matches(&self, check: &mut IndexCheck) -> Result<bool, ReadError> {
         match self.view.aborted_in(&self.segment).await {
             Ok(stored) => {
-                Ok(hides_the_same(&stored, check.deriver.aborted(), self.base(), self.has_gaps))
+                let derived = check.deriver.aborted();
+                check.is_txn_index_corrupt =
+                    is_corrupt(&stored, derived, self.base(), self.has_gaps);
+                Ok(hides_the_same(&stored, derived, self.base(), self.has_gaps))
             }
             Err(ReadError::TxnIndex { .. }) => Ok(false),
             Err(error) => Err(error),
@@ -226,6 +234,45 @@ pub(super) fn hides_the_same(
     })
 }
 
+/// Whether only damage explains how a transaction index differs from the derived one. The last
+/// stable offsets do not count: a follower of Kafka computes them for a whole fetch at once.
+pub(super) fn is_corrupt(
+    stored: &[AbortedTxn],
+    derived: &[AbortedTxn],
+    base: Offset,
+    has_gaps: bool,
+) -> bool {
+    let extents = |entries: &[AbortedTxn]| -> Vec<AbortedTxn> {
+        entries.iter().map(|txn| AbortedTxn { last_stable_offset: txn.last, ..*txn }).collect()
+    };
+    !hides_the_same(&extents(stored), &extents(derived), base, has_gaps)
+}
+
 pub(super) fn warn_rebuilt(path: &Path) {
     warn!(file = %path.display(), "a file did not match the records, and was rebuilt from them");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::ProducerId;
+
+    fn aborted(first: i64, last_stable: i64) -> [AbortedTxn; 1] {
+        [AbortedTxn {
+            producer: ProducerId(1),
+            first: Offset(first),
+            last: Offset(9),
+            last_stable_offset: Offset(last_stable),
+        }]
+    }
+
+    #[test]
+    fn neither_compaction_nor_another_last_stable_offset_is_corruption() {
+        let derived = aborted(5, 10);
+
+        assert!(!is_corrupt(&aborted(5, 14), &derived, Offset(0), false));
+        assert!(!is_corrupt(&aborted(2, 10), &derived, Offset(0), true));
+        assert!(is_corrupt(&aborted(2, 10), &derived, Offset(0), false));
+        assert!(is_corrupt(&aborted(6, 10), &derived, Offset(0), true));
+    }
 }

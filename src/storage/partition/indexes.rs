@@ -104,7 +104,7 @@ impl Partition {
         let was_closed = !segment.is_active();
         for _ in 0..CATCH_UPS_MAX {
             segment.read(&mut check, segment.end()).await?;
-            let is_right = segment.txn_index_matches(&check).await?;
+            let is_right = segment.txn_index_matches(&mut check).await?;
 
             let mut state = self.lock();
             if state.unavailable.is_some() {

@@ -17,7 +17,7 @@ use crate::env::disk::{Disk, File, Open};
 use crate::log::atomic_write;
 use crate::log::checksums::SMALL_SEGMENT_BYTES_MAX;
 use crate::log::derive::SegmentDeriver;
-use crate::log::index_check::{hides_the_same, warn_rebuilt};
+use crate::log::index_check::{hides_the_same, is_corrupt, warn_rebuilt};
 use crate::log::producer_state::ProducerStates;
 use crate::log::read::{LogView, ReadError, SegmentView, ignore_unreadable};
 use crate::log::segment::{FileKind, segment_path};
@@ -67,7 +67,10 @@ impl<E: Env> TxnRecovery<'_, E> {
             match self.derive(segment).await {
                 Ok(derived) if hides_the_same(&entries, &derived, segment.base, has_gaps) => {}
                 Ok(derived) => {
-                    warn_rebuilt(&path);
+                    // A wrong checksum alone proves nothing: it may be older than a compaction.
+                    if is_corrupt(&entries, &derived, segment.base, self.opening.has_gaps()) {
+                        warn_rebuilt(&path);
+                    }
                     entries = derived;
                     kept_bytes = 0;
                 }

@@ -248,7 +248,7 @@ fn a_check_restores_the_indexes_of_a_log_in_use() {
                 for until in [base.plus(3), segment.end()] {
                     segment.read(&mut check, until).await.unwrap();
                 }
-                if !segment.txn_index_matches(&check).await.unwrap() {
+                if !segment.txn_index_matches(&mut check).await.unwrap() {
                     log.rewrite_txn_index(&check, base).unwrap();
                 }
                 let replaced = segment.replace_sparse_indexes(check).await.unwrap();
