@@ -259,7 +259,7 @@ impl Arguments {
         if !self.decode {
             return Ok(None);
         }
-        Ok(Some(Decoding::new(self.registry.open(session.client.env(), &session.admin).await?)))
+        Ok(Some(Decoding::new(self.registry.open(session).await?)))
     }
 
     async fn open(&self, mut client: Client<TokioEnv>) -> Result<Source, Failure> {

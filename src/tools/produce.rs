@@ -369,7 +369,7 @@ impl Arguments {
         let Some(named) = flag else { return Ok(None) };
         let schema = named.clone().unwrap_or_else(|| format!("{}-{}", self.topic, part.name()));
 
-        let registry = self.registry.open(session.client.env(), &session.admin).await?;
+        let registry = self.registry.open(session).await?;
         let encoder = Encoder::open(&*registry, part, &schema, message).await;
         Ok(Some(Arc::new(encoder.map_err(refused("nothing written, because there is no schema"))?)))
     }

@@ -146,7 +146,10 @@ enum Command {
 }
 
 pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failure> {
-    let registry = arguments.registry.open(session.client.env(), &session.admin).await?;
+    let registry = match &arguments.command {
+        Command::Import { from } => arguments.registry.open_import_target(&session, from).await?,
+        _ => arguments.registry.open(&session).await?,
+    };
     let registry = &*registry;
     let output = &mut session.output;
     match arguments.command {
@@ -184,8 +187,8 @@ pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failu
             delete(registry, deletion, caution, &mut session).await
         }
         Command::Import { from } => {
-            let source = arguments.registry.open_url(session.client.env(), "--from", &from).await?;
-            import(&*source, registry, output).await
+            let source = arguments.registry.open_at(&session, "--from", &from).await?;
+            import(&*source, registry, &mut session.output).await
         }
         Command::Adopt => adopt(&mut session).await,
     }

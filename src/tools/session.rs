@@ -25,6 +25,7 @@ use super::client_properties;
 use super::escape::quoted;
 use super::failure::Failure;
 use super::refusal::OrFail;
+use super::registry::properties::RegistryProperties;
 use super::table::Printer;
 
 const PORT: u16 = 9092;
@@ -143,6 +144,7 @@ pub struct Session {
     /// Whether the command runs on a terminal, so that it can ask questions.
     pub is_interactive: bool,
     pub timeout: Duration,
+    pub(crate) registry: RegistryProperties,
 }
 
 impl Session {
@@ -171,6 +173,7 @@ impl Session {
             input_is_file: false,
             is_interactive: false,
             timeout: flags.timeout,
+            registry: RegistryProperties::default(),
         }
     }
 
@@ -232,6 +235,7 @@ fn open(flags: &Flags) -> Result<(Runtime, Session), Failure> {
     let mut session = Session::new(env, &flags, Box::new(io::stdin()), Box::new(io::stdout()));
     session.client = session.client.with_security(security);
     session.admin = Admin::new(&session.client);
+    session.registry = RegistryProperties(properties);
     session.is_interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
     let stdin = io::stdin().as_fd().try_clone_to_owned().and_then(|fd| File::from(fd).metadata());
     session.input_is_file = stdin.is_ok_and(|metadata| metadata.is_file());

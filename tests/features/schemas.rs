@@ -358,3 +358,53 @@ fn an_import_says_that_its_login_does_not_see_all_of_the_source() {
     let target = Machine::with_open_node("");
     target.try_run(&format!("schema import --from {url}")).fails(7, "the id 2 in no subject");
 }
+
+#[test]
+fn the_registry_that_a_clients_properties_name_is_asked_with_their_login() {
+    let mut company = Machine::new();
+    company.run(&format!("security init --node {}", company.address()));
+    company
+        .serve(&format!("--config security/node1/server.properties --cluster-id secure {LISTEN}"));
+    company.pipe("50%41\n", &format!("user add shop --password-stdin {ADMIN}")).succeeds();
+    company.run(&format!("acl allow --user shop --topic orders --operation write {ADMIN}"));
+    fs::write(company.path("a.avsc"), AVRO).unwrap();
+    company.run(&format!("schema register orders-value a.avsc {ADMIN}"));
+
+    let machine = Machine::with_open_node("");
+    let url = company.registry_url();
+    let stopped = machine.controller_address();
+    let properties = format!(
+        "\u{feff}schema.registry.url=http://{stopped}, {url}/ \r\n\
+         basic.auth.credentials.source=USER_INFO\r\n\
+         schema.registry.basic.auth.user.info=shop:50%41\r\n"
+    );
+    fs::write(machine.path("client.properties"), properties).unwrap();
+    fs::write(machine.path("next.avsc"), AVRO.replace("total", "weight")).unwrap();
+    let file = "--command-config client.properties";
+    machine.run(&format!("profile create saved -b {} {file}", machine.address()));
+
+    let flags = format!("-X schema.registry.url={url} -X basic.auth.user.info=shop:50%41");
+    for source in [file, "--profile saved", &flags] {
+        let checked = machine.try_run(&format!("schema check orders-value next.avsc {source}"));
+        assert_eq!(checked.code, Some(10), "{checked:?}");
+    }
+    machine.pipe(ORDERS, &format!("produce orders --schema {file}")).succeeds();
+    assert_eq!(machine.run(&format!("consume orders -e --decode {file}")), ORDERS);
+
+    let list = |more: &str| machine.try_run(&format!("schema list --json {file} {more}"));
+    assert_eq!(list("-X schema.registry.url=").succeeds(), "");
+    list("-X basic.auth.credentials.source=SASL_INHERIT").fails(78, "schema.registry.url");
+    list(&format!("--registry {}", url.replace("127.0.0.1", "localhost"))).fails(6, "log in");
+}
+
+#[test]
+fn an_import_fills_the_cluster_although_the_properties_name_its_source() {
+    let source = Machine::with_open_node(LISTEN);
+    register(&source, "orders-value", "a.avsc", AVRO);
+    let url = source.registry_url();
+
+    let target = Machine::with_open_node("");
+    target.run(&format!("schema import --from {url} -X schema.registry.url={url}"));
+
+    assert!(target.run("schema list").contains("orders-value"));
+}

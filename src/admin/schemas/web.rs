@@ -29,9 +29,23 @@ pub struct WebRegistry<E: Env> {
     authorization: Option<Secret>,
 }
 
+/// How to get into a registry, beside what its URL says.
+#[derive(Default)]
+pub struct Access {
+    /// The value of the header. A login in the URL ranks above it.
+    pub authorization: Option<Secret>,
+    /// The `ssl.*` options of a client.
+    pub tls: BTreeMap<String, String>,
+}
+
+/// The `Authorization` header for `USER:PASSWORD`.
+pub fn basic_authorization(login: &[u8]) -> Secret {
+    Secret::new(format!("Basic {}", STANDARD.encode(login)))
+}
+
 impl<E: Env> WebRegistry<E> {
-    /// The URL may have a user and a password. `ca_file` has certificates in PEM, to be trusted in place of the system's.
-    pub async fn open(env: &E, url: &str, ca_file: Option<&str>) -> Result<WebRegistry<E>, String> {
+    /// The URL may have a user and a password.
+    pub async fn open(env: &E, url: &str, access: Access) -> Result<WebRegistry<E>, String> {
         let wrong = || "write a URL such as http://localhost:8081".to_owned();
         let (scheme, rest) = url
             .trim()
@@ -45,16 +59,10 @@ impl<E: Env> WebRegistry<E> {
         let base_path =
             url.parse::<Uri>().map_err(|_| wrong())?.path().trim_end_matches('/').to_owned();
 
-        let authorization = login.map(|login| {
-            let login = Vec::from_iter(percent_decode_str(login));
-            Secret::new(format!("Basic {}", STANDARD.encode(login)))
-        });
-        let trust = ca_file
-            .into_iter()
-            .flat_map(|file| [("ssl.truststore.location", file), ("ssl.truststore.type", "PEM")]);
-        let https =
-            BTreeMap::from_iter(trust.map(|(name, value)| (name.to_owned(), value.to_owned())));
-        let resource = Resource::open(env, &url, &https).await?;
+        let authorization = login
+            .map(|login| basic_authorization(&Vec::from_iter(percent_decode_str(login))))
+            .or(access.authorization);
+        let resource = Resource::open(env, &url, &access.tls).await?;
         Ok(WebRegistry { env: env.clone(), resource, url, base_path, authorization })
     }
 

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use ottla_config::security::sasl::jaas::{JaasFile, Module};
 
 use super::{JAAS_FILE, SERVERS};
+use crate::registry::properties::{BASIC_SOURCE, BEARER_SOURCE, TOKEN, USER_INFO};
 
 type Properties = BTreeMap<String, String>;
 
@@ -22,16 +23,21 @@ const EXTENSIONS: &str = "sasl.oauthbearer.extensions";
 const VERIFICATION: &str = "enable.ssl.certificate.verification";
 const IDENTIFICATION: &str = "ssl.endpoint.identification.algorithm";
 
-/// Keys of librdkafka, each with Java's key for the same value.
-const SYNONYMS: [(&str, &str); 4] = [
+/// Keys of librdkafka and long keys of the serializers, each with Java's key for the same value.
+const SYNONYMS: [(&str, &str); 8] = [
     ("metadata.broker.list", SERVERS),
     ("sasl.mechanisms", "sasl.mechanism"),
     ("sasl.oauthbearer.client.id", CLIENT_ID),
     ("sasl.oauthbearer.client.secret", CLIENT_SECRET),
+    ("schema.registry.basic.auth.credentials.source", BASIC_SOURCE),
+    ("schema.registry.basic.auth.user.info", USER_INFO),
+    ("schema.registry.bearer.auth.credentials.source", BEARER_SOURCE),
+    ("schema.registry.bearer.auth.token", TOKEN),
 ];
 
-/// The ways to give the trusted authorities, the own key, and the own certificate.
-const ALTERNATIVES: [&[&str]; 3] = [
+/// The ways to give a registry's login, the trusted authorities, the own key and certificate.
+const ALTERNATIVES: [&[&str]; 4] = [
+    &[USER_INFO, TOKEN],
     &["ssl.truststore.location", "ssl.truststore.certificates", "ssl.ca.location", "ssl.ca.pem"],
     &[KEYSTORE, "ssl.keystore.key", "ssl.key.location", "ssl.key.pem"],
     &[

@@ -107,6 +107,11 @@ struct Redrive<'a> {
 }
 
 pub async fn run(session: Session, arguments: &Arguments) -> Result<(), Failure> {
+    let mut decoding = None;
+    if arguments.decode {
+        decoding = Some(Decoding::new(arguments.registry.open(&session).await?));
+    }
+
     let Session { mut client, admin, mut output, .. } = session;
     let group = &arguments.group;
     let what = format!("dead letters of '{group}' not sent back");
@@ -124,11 +129,6 @@ pub async fn run(session: Session, arguments: &Arguments) -> Result<(), Failure>
         if !arguments.overwrite && client.is_compacted(name).await.map_err(failed(&what))? {
             protected.push(name.clone());
         }
-    }
-
-    let mut decoding = None;
-    if arguments.decode {
-        decoding = Some(Decoding::new(arguments.registry.open(client.env(), &admin).await?));
     }
 
     let stopped =

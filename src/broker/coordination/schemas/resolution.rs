@@ -6,7 +6,8 @@ use std::time::Duration;
 use super::cache::Cached;
 use super::leader::unavailable;
 use super::{Attempt, Location, Schemas, WAIT_MAX, no_leader};
-use crate::admin::schemas::{self, web::WebRegistry};
+use crate::admin::schemas;
+use crate::admin::schemas::web::{self, WebRegistry};
 use crate::config::schemas::{EXTERNAL_URL, TOPIC};
 use crate::coordinator::schemas::access;
 use crate::env::Env;
@@ -43,7 +44,7 @@ impl Schemas {
         };
         let opened = self
             .external
-            .get_or_try_init(|| WebRegistry::open(&self.cluster.env, &url, None))
+            .get_or_try_init(|| WebRegistry::open(&self.cluster.env, &url, web::Access::default()))
             .await;
         opened
             .map(Some)
