@@ -25,15 +25,14 @@ impl Guard {
         if check_origin(request).is_err() {
             return Some("the request comes from another web page");
         }
-        let is_foreign = !needs_login && self.check_host(request).is_err();
+        let is_foreign =
+            !needs_login && may_be_web_site(&host_of(request)) && self.check_host(request).is_err();
         is_foreign.then_some("without logins the registry does not answer to this host name: add it to console.hosts")
     }
 
     /// A page of another name could have that name resolve to this machine.
     pub(super) fn check_host(&self, request: &Request) -> Outcome<()> {
-        let authority = header(request, HOST.as_str()).and_then(|it| it.parse::<Authority>().ok());
-        let authority = authority.filter(|it| !it.as_str().contains('@'));
-        let host = authority.as_ref().map_or("", |it| it.host().trim_matches(['[', ']']));
+        let host = &host_of(request);
         let is_own = |ip: IpAddr| ip.is_loopback() || ip == request.local.ip().to_canonical();
         let mut names = self.hosts.iter().map(String::as_str).chain(["localhost"]);
         let is_named = !host.is_empty() && names.any(|name| name.eq_ignore_ascii_case(host));
@@ -44,6 +43,19 @@ impl Guard {
             )),
         }
     }
+}
+
+/// The host that a request names, without its port. Empty if the header is missing or malformed.
+fn host_of(request: &Request) -> String {
+    let text = header(request, HOST.as_str()).filter(|text| !text.contains('@'));
+    let authority = text.and_then(|text| text.parse::<Authority>().ok());
+    authority.map_or_else(String::new, |named| named.host().trim_matches(['[', ']']).to_owned())
+}
+
+/// Whether a stranger's DNS could answer for `host`. It cannot for an address, or for a name
+/// without a dot, which is how containers call each other.
+fn may_be_web_site(host: &str) -> bool {
+    host.is_empty() || (host.contains('.') && host.parse::<IpAddr>().is_err())
 }
 
 /// The scheme is not compared, because a proxy may end TLS.

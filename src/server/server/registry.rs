@@ -203,7 +203,11 @@ fn proof_of(header: &[u8]) -> Option<Proof> {
 }
 
 fn call_of(request: &Request) -> Result<Call, Error> {
-    let method = Method::find(request.head.method.as_str());
+    let method = match request.head.method.as_str() {
+        // Start scripts wait for a registry with HEAD. The HTTP server leaves the body out.
+        "HEAD" => Some(Method::Get),
+        name => Method::find(name),
+    };
     let method =
         method.ok_or_else(|| Error::new(code::WRONG_METHOD, "use GET, POST, PUT or DELETE"))?;
     let body = std::str::from_utf8(&request.body)
