@@ -423,3 +423,38 @@ fn the_registry_answers_containers_and_their_start_scripts_but_no_web_site() {
         named(host).refuses(403, "console.hosts");
     }
 }
+
+#[test]
+fn an_avro_schema_is_found_whatever_the_order_of_the_members_of_its_objects() {
+    let machine = Machine::with_open_node(LISTEN);
+    let post = |path: &str, field: &str| {
+        let schema = format!("{{'type':'record','name':'R','fields':[{{'name':'f',{field}}}]}}");
+        let body = json!({"schema": schema.replace('\'', "\"")}).to_string();
+        machine.registry(&format!("POST /subjects/{path}"), &[JSON], &body)
+    };
+
+    for (subject, first, reordered) in [
+        (
+            "decimal",
+            "'type':{'type':'bytes','logicalType':'decimal','precision':9,'scale':2}",
+            "'type':{'scale':2,'precision':9,'logicalType':'decimal','type':'bytes'}",
+        ),
+        (
+            "nested",
+            "'type':'int','z':[{'b':1,'a':2}],'y':0",
+            "'y':0,'z':[{'a':2,'b':1}],'type':'int'",
+        ),
+        (
+            "default",
+            "'type':{'type':'map','values':'int'},'default':{'b':1,'a':2}",
+            "'type':{'type':'map','values':'int'},'default':{'a':2,'b':1}",
+        ),
+    ] {
+        let versions = format!("{subject}/versions");
+        let id = post(&versions, first).json()["id"].clone();
+
+        assert_eq!(post(subject, reordered).json()["version"], 1);
+        assert_eq!(post(&versions, reordered).json()["id"], id);
+        assert_eq!(post(subject, &reordered.replace('2', "3")).status, 404);
+    }
+}

@@ -30,8 +30,9 @@ type Digest = [u8; 32];
 pub(super) struct Identity {
     plain: Digest,
     normalized: Digest,
-    /// Karapace stores a text with sorted keys, and finds it by a text in any order.
-    has_sorted_keys: bool,
+    /// Whether a text with the members of its objects in another order finds this one. Avro calls
+    /// such schemas equal. Karapace stores any text with sorted keys, and finds it in any order.
+    is_found_in_any_order: bool,
     /// Not a part of the identity, but found by the same parse.
     pub flaw: Option<String>,
 }
@@ -87,7 +88,8 @@ impl Identity {
         Ok(Identity {
             plain: of_form(Form::Resolved),
             normalized: of_form(Form::ResolvedNormalized),
-            has_sorted_keys: resolved.content.has_sorted_keys(),
+            is_found_in_any_order: resolved.content.format == Format::Avro
+                || resolved.content.has_sorted_keys(),
             flaw: schema.flaw(),
         })
     }
@@ -345,18 +347,18 @@ impl Examination {
         candidates: &[&'a (i32, Version)],
     ) -> Vec<&'a (i32, Version)> {
         let mut same = Vec::new();
-        let mut sorted = Vec::new();
+        let mut reordered = Vec::new();
         for &candidate in candidates {
             let Ok(theirs) = candidate.1.identity(&self.sources) else { continue };
             let is_reordered = theirs.normalized == own.normalized;
             if theirs.plain == own.plain || (is_reordered && self.normalizes()) {
                 same.push(candidate);
-            } else if is_reordered && theirs.has_sorted_keys {
-                sorted.push(candidate);
+            } else if is_reordered && theirs.is_found_in_any_order {
+                reordered.push(candidate);
             }
         }
 
-        same.extend(sorted);
+        same.extend(reordered);
         same
     }
 
