@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use self::avro::Avro;
 use self::branches::Branches;
 use self::budget::Budget;
+use self::json::{Comments, Json};
 use self::json_schema::JsonSchema;
 use self::model::{
     Dialect, Encoded, Finding, Form, Import, Invalid, Policy, Roles, Selection, Strictness,
@@ -74,6 +75,39 @@ impl Format {
     pub fn find(name: &str) -> Option<Format> {
         let all = [Format::Avro, Format::Protobuf, Format::Json];
         all.into_iter().find(|format| format.name().eq_ignore_ascii_case(name))
+    }
+
+    /// The format that the writer of `text` has probably meant, also if the text is invalid.
+    /// Avro and JSON Schema can have the same text.
+    pub fn guess(text: &str) -> Format {
+        let text = text.trim_start_matches('\u{feff}');
+        let Ok(json) = Json::parse(text, Comments::Allowed) else {
+            let is_like_json = after_comments(text).starts_with(['{', '[', '"']);
+            return if is_like_json { Format::Avro } else { Format::Protobuf };
+        };
+
+        let has_keyword = ["$schema", "$ref", "properties", "oneOf", "anyOf", "allOf"]
+            .iter()
+            .any(|name| json.get(name).is_some());
+        match json.get("type").and_then(Json::as_str) {
+            Some("record") => Format::Avro,
+            Some("object" | "number" | "integer") => Format::Json,
+            _ if has_keyword => Format::Json,
+            _ => Format::Avro,
+        }
+    }
+}
+
+/// `text` from its first token on.
+fn after_comments(mut text: &str) -> &str {
+    loop {
+        text = text.trim_start();
+        let end = match text.get(..2) {
+            Some("//") => "\n",
+            Some("/*") => "*/",
+            _ => return text,
+        };
+        text = text[2..].split_once(end).map_or("", |(_, rest)| rest);
     }
 }
 

@@ -458,3 +458,16 @@ fn an_avro_schema_is_found_whatever_the_order_of_the_members_of_its_objects() {
         assert_eq!(post(subject, &reordered.replace('2', "3")).status, 404);
     }
 }
+
+#[test]
+fn a_comment_does_not_hide_the_format_of_a_schema() {
+    let machine = Machine::with_open_node("");
+    for (subject, text) in [("AVRO", AVRO), ("PROTOBUF", PROTOBUF)] {
+        register(&machine, subject, "schema", &format!("// Orders\n/* {{ */ {text}"));
+        let listed: Value = machine.run(&format!("schema list {subject} --json")).parse().unwrap();
+        assert_eq!(listed["format"], subject);
+    }
+
+    fs::write(machine.path("j.json"), format!("// Orders\n{JSON_SCHEMA}")).unwrap();
+    machine.try_run("schema register j j.json").fails(1, "JSON has no comments");
+}

@@ -5,7 +5,6 @@ use serde_json::Value;
 use similar::{Algorithm, ChangeTag, capture_diff_slices};
 
 use super::{Entry, Registry, ask, entry, with_imports};
-use crate::schema::Format;
 use crate::schema::content::{Content, Reference, Resolved};
 use crate::schema::model::{Form, Roles};
 use crate::schema::rest::{Call, Error, Method, code, escaped, members};
@@ -126,19 +125,4 @@ pub async fn check(
     review.latest_version = Some(latest.version);
     review.difference = difference(&pretty(&old), &pretty(&new));
     Ok(review)
-}
-
-/// What a file without a known ending most likely is. Avro and JSON Schema can have the same text.
-pub fn guess_format(text: &str) -> Format {
-    let text = text.trim_start_matches('\u{feff}');
-    let Ok(json) = serde_json::from_str::<Value>(text) else {
-        let is_like_json = text.trim_start().starts_with(['{', '[', '"']);
-        return if is_like_json { Format::Avro } else { Format::Protobuf };
-    };
-
-    let has_keyword = ["$schema", "$ref", "properties", "oneOf", "anyOf", "allOf"]
-        .iter()
-        .any(|name| json.get(name).is_some());
-    let has_type = ["object", "number", "integer"].iter().any(|name| json["type"] == *name);
-    if json["type"] != "record" && (has_keyword || has_type) { Format::Json } else { Format::Avro }
 }

@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use clap::Args;
-use ottla_admin::schemas::review::guess_format;
 use ottla_schema::schema::Format;
 use ottla_schema::schema::content::Content;
 use ottla_schema::schema::model::checked_text;
@@ -60,7 +59,7 @@ fn read_file(path: &Path) -> Result<Content, Failure> {
     let format = match path.extension().unwrap_or_default().to_ascii_lowercase().to_str() {
         Some("avsc") => Format::Avro,
         Some("proto") => Format::Protobuf,
-        _ => guess_format(&text),
+        _ => Format::guess(&text),
     };
     Ok(Content { format, text, ..Content::default() })
 }

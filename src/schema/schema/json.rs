@@ -265,6 +265,9 @@ impl<'a> Parser<'a> {
     }
 
     fn expected(&self, what: &str) -> Invalid {
+        if self.comments == Comments::Refused && matches!(self.rest().get(..2), Some("//" | "/*")) {
+            return self.error("JSON has no comments, so remove this one");
+        }
         self.error(&format!("{what} is expected"))
     }
 

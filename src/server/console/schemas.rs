@@ -10,6 +10,7 @@ use crate::admin::schemas::review::{self, Line, Review, Version};
 use crate::admin::schemas::{self, Registry};
 use crate::api::console::{Answer, Call};
 use crate::env::erased::Boxed;
+use crate::schema::Format;
 use crate::schema::content::Content;
 use crate::schema::rest::{self, Error, Reply, code};
 
@@ -109,9 +110,7 @@ pub(super) async fn check(
     Candidate { name, schema }: Candidate,
 ) -> Outcome<Review> {
     let (format, references) = match schemas::entry(cluster, &name, None).await {
-        Err(error) if error.error_code == code::NO_SUBJECT => {
-            (review::guess_format(&schema), Vec::new())
-        }
+        Err(error) if error.error_code == code::NO_SUBJECT => (Format::guess(&schema), Vec::new()),
         latest => latest.map(|latest| (latest.content.format, latest.content.references))?,
     };
     Ok(review::check(

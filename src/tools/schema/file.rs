@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
-use ottla_admin::schemas::{self, Registry, review};
+use ottla_admin::schemas::{self, Registry};
 use ottla_schema::schema::Format;
 use ottla_schema::schema::content::{Content, Reference};
 use ottla_schema::schema::model::checked_text;
@@ -58,7 +58,7 @@ impl SchemaFile {
             Some(FormatName::Json) => Format::Json,
             None if has_ending("avsc") => Format::Avro,
             None if has_ending("proto") => Format::Protobuf,
-            None => review::guess_format(text),
+            None => Format::guess(text),
         }
     }
 }
