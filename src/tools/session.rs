@@ -99,6 +99,8 @@ pub fn brokers(text: &str) -> Result<Brokers, String> {
         // People copy the address from `advertised.listeners`, with the name of the listener.
         let text = text.split_once("://").map_or(text, |(_, address)| address);
         let with_port = match text.contains(':') && !text.ends_with(']') {
+            // Java resolves an empty host to this machine, and guides write `:9092`.
+            true if text.rfind(':') == Some(0) => format!("localhost{text}"),
             true => text.to_owned(),
             false => format!("{text}:{PORT}"),
         };
@@ -253,7 +255,8 @@ mod tests {
             named.addresses.iter().map(|(host, port)| (host.as_str(), *port)).collect();
         assert_eq!(named, [("a", 1), ("b", 9092), ("::1", 3), ("::2", 9092)]);
         assert_eq!(brokers("SASL_SSL://a:1"), brokers("a:1"));
-        for wrong in ["", "a:", "a:b", "a:1,"] {
+        assert_eq!(brokers(":1,PLAINTEXT://:2"), brokers("localhost:1,localhost:2"));
+        for wrong in ["", ":", "a:", "a:b", "a:1,"] {
             assert!(brokers(wrong).unwrap_err().contains("HOST:PORT"), "{wrong}");
         }
     }
