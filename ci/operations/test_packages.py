@@ -135,11 +135,11 @@ def test_the_variables_of_the_image_start_one_node(tmp_path, start):
 
 def test_the_image_links_kafkas_tools(tmp_path):
     (tmp_path / "ottla").symlink_to(os.path.realpath(BINARY))
-    step = re.search(r"^RUN (for tool.*?done)", (DEPLOY / "Containerfile").read_text(), re.MULTILINE | re.DOTALL)[1]
-    run("sh", "-ec", step.replace("/usr/bin", str(tmp_path)))
+    steps = re.findall(r"^RUN (for tool.*?done|mkdir /opt/kafka.*?)$", (DEPLOY / "Containerfile").read_text(), re.MULTILINE | re.DOTALL)
+    run("sh", "-ec", re.sub("/usr/bin|/opt", str(tmp_path), "\n".join(steps)))
 
-    tools = list(tmp_path.glob("kafka-*"))
-    assert len(tools) == 22
+    tools = list(tmp_path.glob("kafka/bin/kafka-*"))
+    assert len(tools) == 24
     for tool in tools:
         assert tool.stem in run(tool, "--help")
 

@@ -9,8 +9,8 @@ use std::process::ExitCode;
 use clap::{ArgMatches, Args, Command};
 use ottla_tools::escape::visible as plain;
 use ottla_tools::kafka::{
-    acls, api_versions, arguments, configs, connection, consumer, error, groups, join, offsets,
-    print, print_line, producer, reassign, topics,
+    acls, api_versions, arguments, cluster, configs, connection, consumer, error, groups, join,
+    offsets, print, print_line, producer, reassign, topics,
 };
 
 use self::error::Error;
@@ -28,13 +28,14 @@ struct Tool {
     run: fn(&ArgMatches) -> Result<(), Error>,
 }
 
-const TOOLS: [Tool; 11] = [
+const TOOLS: [Tool; 12] = [
     Tool { name: "kafka-acls", add_flags: acls::Arguments::augment_args, run: acls::run },
     Tool {
         name: "kafka-broker-api-versions",
         add_flags: api_versions::Arguments::augment_args,
         run: api_versions::run,
     },
+    Tool { name: "kafka-cluster", add_flags: cluster::Arguments::augment_args, run: cluster::run },
     Tool { name: "kafka-configs", add_flags: configs::Arguments::augment_args, run: configs::run },
     Tool {
         name: "kafka-console-consumer",

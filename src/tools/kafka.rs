@@ -11,6 +11,7 @@ use super::escape::visible as plain;
 
 pub mod acls;
 pub mod api_versions;
+pub mod cluster;
 pub mod configs;
 pub mod connection;
 pub mod consumer;

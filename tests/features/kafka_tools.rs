@@ -74,3 +74,18 @@ fn the_versions_of_a_named_broker_must_be_known() {
     one.try_run(&of_both).fails(1, "broker 2 are unknown");
     one.try_run(&of_one).fails(0, "broker 2 are unknown");
 }
+
+#[test]
+fn brokers_and_controllers_tell_the_id_of_the_cluster() {
+    let [machine] = Machine::cluster("");
+    fs::write(machine.path("client.properties"), "client.id=check").unwrap();
+
+    for flags in [
+        format!("--bootstrap-server {}", machine.address()),
+        format!("-b {} --config client.properties", machine.address()),
+        format!("--bootstrap-controller {}", machine.controller_address()),
+    ] {
+        let printed = machine.run(&format!("kafka-cluster.sh cluster-id {flags}"));
+        assert_eq!(printed, "Cluster ID: several\n");
+    }
+}
