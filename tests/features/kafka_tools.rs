@@ -89,3 +89,21 @@ fn brokers_and_controllers_tell_the_id_of_the_cluster() {
         assert_eq!(printed, "Cluster ID: several\n");
     }
 }
+
+#[test]
+fn the_round_robin_partitioner_spreads_the_records_of_one_key() {
+    let machine = Machine::with_open_node("");
+    machine.run("topic create orders --partitions 3");
+    let produce = format!(
+        "kafka-console-producer --bootstrap-server {} --topic orders --property parse.key=true \
+         --producer-property partitioner.class=org.apache.kafka.clients.producer",
+        machine.address()
+    );
+
+    machine.pipe(&"k\tv\n".repeat(6), &format!("{produce}.RoundRobinPartitioner")).succeeds();
+    machine.pipe("k\tv\n", &format!("{produce}.Other")).fails(1, "Kafka's own tool");
+
+    for partition in 0..3 {
+        assert_eq!(machine.run(&format!("consume orders -e -p {partition}")), "v\nv\n");
+    }
+}

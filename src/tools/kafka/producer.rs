@@ -35,6 +35,7 @@ const CODECS: [(&str, Codec); 5] = [
     ("zstd", Codec::Zstd),
 ];
 const ACKS: [(&str, i16); 4] = [("all", -1), ("-1", -1), ("1", 1), ("0", 0)];
+const ROUND_ROBIN: &str = "org.apache.kafka.clients.producer.RoundRobinPartitioner";
 const BATCH_BYTES: usize = 256 << 10;
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -118,6 +119,8 @@ struct Settings {
     metadata_age_max: Duration,
     block_max: Duration,
     is_sync: bool,
+    /// Whether each record goes to the next partition, whatever its key.
+    is_round_robin: bool,
 }
 
 impl Arguments {
@@ -142,7 +145,13 @@ impl Arguments {
 
 impl Settings {
     fn new(mut all: Properties, is_sync: bool) -> Result<Settings, Error> {
-        all.refuse(&["transactional.id", "partitioner.class", "interceptor.classes"])?;
+        all.refuse(&["transactional.id", "interceptor.classes"])?;
+        let is_round_robin = match all.take("partitioner.class").as_deref() {
+            None | Some("") => false,
+            Some(ROUND_ROBIN) => true,
+            Some(_) => return fail("this partitioner.class needs Kafka's own tool"),
+        };
+
         let acks = all.take_choice("acks", &ACKS)?.unwrap_or(-1);
         let retries = all.take_number::<u32>("retries")?.unwrap_or(u32::MAX);
         let can_be_idempotent = acks == -1 && retries > 0;
@@ -172,6 +181,7 @@ impl Settings {
             batch_bytes: all.take_number("batch.size")?.unwrap_or(BATCH_BYTES),
             record_bytes_max: all.take_number("max.request.size")?.unwrap_or(REQUEST_BYTES_MAX),
             is_sync,
+            is_round_robin,
         };
         all.0.retain(|key, _| !ALWAYS_MET.contains(&key.as_str()));
         all.warn_of_rest();
@@ -270,9 +280,12 @@ impl Sender {
         let topic = self.topic(name).await?;
         let count = topic.leaders.len() as u32;
         let led: Vec<u32> = (0..count).filter(|&it| topic.leaders[it as usize].is_some()).collect();
-        self.turn += 1;
+        let at_turn = |turn: usize| led.get(turn % led.len().max(1)).copied().unwrap_or(0);
+        if !self.settings.is_round_robin {
+            self.turn += 1;
+        }
         self.total += lines.len();
-        let sticky = led.get(self.turn % led.len().max(1)).copied().unwrap_or(0);
+
         let mut queues: BTreeMap<u32, VecDeque<Line>> = BTreeMap::new();
         for line in lines {
             let (bytes, bytes_max) = (line.bytes, self.settings.record_bytes_max);
@@ -285,7 +298,14 @@ impl Sender {
                 )?;
                 continue;
             }
-            let partition = line.record.key.as_ref().map_or(sticky, |key| partition_of(key, count));
+            let partition = match &line.record.key {
+                _ if self.settings.is_round_robin => {
+                    self.turn += 1;
+                    at_turn(self.turn)
+                }
+                Some(key) => partition_of(key, count),
+                None => at_turn(self.turn),
+            };
             queues.entry(partition).or_default().push_back(line);
             if self.settings.is_sync {
                 self.drain(&topic, &mut queues).await?;
