@@ -4,6 +4,7 @@
 //! each. What has been read is sent at once, so a typed line does not wait, and a file goes in large batches.
 
 use std::io::Read;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +25,7 @@ use ottla_schema::schema::frame::Part;
 
 use self::input::{Framing, Input, Item, Source};
 use self::parse::{Parsed, Parser};
-use self::report::{Delivery, Names, Report};
+use self::report::{Delivery, Names, Place, Report};
 use self::writer::Writer;
 use super::escape::{quoted, unescape};
 use super::failure::Failure;
@@ -46,6 +47,8 @@ mod writer;
 const CREATION_MS_MAX: u64 = 5000;
 /// How long the rest of a pipe is counted after a failure. A pipe may never end.
 const PIPE_COUNT_TIME_MAX: Duration = Duration::from_secs(2);
+/// As seconds these timestamps are of the years 2001 to 2286, and as milliseconds of early 1970.
+const LIKE_SECONDS: Range<i64> = 1_000_000_000..10_000_000_000;
 /// Files with these endings usually have a record in each line.
 const LINE_FORMATS: [&str; 6] = ["csv", "jsonl", "log", "ndjson", "tsv", "txt"];
 
@@ -185,8 +188,13 @@ pub async fn run(session: Session, arguments: Arguments) -> Result<(), Failure> 
     if is_interactive && arguments.files.is_empty() && framing.has_lines() {
         output::print_line("Each line becomes a record. Ctrl-D ends the input.");
     }
-    let mut pump =
-        Pump { input: Input::read(sources, framing), writer, placement, is_broken: false };
+    let mut pump = Pump {
+        input: Input::read(sources, framing),
+        writer,
+        placement,
+        is_broken: false,
+        has_warned_of_seconds: false,
+    };
     let (cause, signal_code) = tokio::select! {
         biased;
         (name, code) = stop.next_signal() => {
@@ -219,6 +227,7 @@ struct Pump {
     placement: Placement,
     /// Whether the input could not be read to its end.
     is_broken: bool,
+    has_warned_of_seconds: bool,
 }
 
 impl Pump {
@@ -233,6 +242,19 @@ impl Pump {
         Ok(())
     }
 
+    fn warn_if_in_seconds(&mut self, timestamp_ms: i64, place: Place, names: &Names) {
+        if self.has_warned_of_seconds || !LIKE_SECONDS.contains(&timestamp_ms) {
+            return;
+        }
+
+        self.has_warned_of_seconds = true;
+        output::warn(&format!(
+            "the timestamp {timestamp_ms} of {} is in 1970, so retention may delete the record \
+             within minutes. If it is in seconds, multiply it by 1000",
+            names.of(place)
+        ));
+    }
+
     /// Queues what has been read, up to the first bad record.
     fn fill(&mut self, names: &Names) -> Result<(), Failure> {
         while !self.writer.is_full()
@@ -242,6 +264,7 @@ impl Pump {
                 Item::Record(place, parsed) => {
                     match parsed.and_then(|parsed| Ok((self.placement.of(&parsed)?, parsed))) {
                         Ok((partition, parsed)) => {
+                            self.warn_if_in_seconds(parsed.record.timestamp_ms, place, names);
                             self.writer.push(place, partition, parsed.record);
                             continue;
                         }

@@ -178,3 +178,15 @@ fn the_file_of_a_kafka_tool_replaces_that_of_the_variable_if_it_names_a_protocol
     list(&open, "security.protocol=PLAINTEXT").succeeds();
     list(&secure, "java.security.auth.login.config=missing.conf").fails(1, "missing.conf");
 }
+
+#[test]
+fn timestamps_in_seconds_get_one_warning() {
+    let machine = Machine::with_open_node("");
+    let input = ["1700000000000", "1700000000", "1700000001"]
+        .map(|time| format!("{{\"value\":\"v\",\"timestamp_ms\":{time}}}\n"));
+
+    let produced = machine.pipe(&input.concat(), "produce orders --input json");
+
+    assert_eq!(produced.stderr.matches("in seconds").count(), 1, "{produced:?}");
+    produced.fails(0, "1700000000 of line 2");
+}
