@@ -51,6 +51,14 @@ pub fn failed(what: &str) -> impl FnOnce(CallError) -> Failure {
             code: OTHER,
             line: format!("{what}: the listener expects TLS. {NEEDS_PROPERTIES}"),
         },
+        // The first word of a web server's response reads as this length.
+        CallError::TooLarge { len, .. } if len == u64::from(u32::from_be_bytes(*b"HTTP")) => {
+            let line = format!(
+                "{what}: this port speaks HTTP, as the console and the schema registry do. \
+                 Name the port for Kafka's clients, by default 9092"
+            );
+            Failure::Request { code: OTHER, line }
+        }
         CallError::Io(ref cause) if cause.kind() == io::ErrorKind::UnexpectedEof => {
             let line = format!(
                 "{what}: the broker closed the connection. If it expects a login: {NEEDS_PROPERTIES}"

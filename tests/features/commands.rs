@@ -190,3 +190,10 @@ fn timestamps_in_seconds_get_one_warning() {
     assert_eq!(produced.stderr.matches("in seconds").count(), 1, "{produced:?}");
     produced.fails(0, "1700000000 of line 2");
 }
+
+#[test]
+fn a_port_for_http_is_named_as_one() {
+    let machine = Machine::with_open_node("--schema-registry 127.0.0.1:0");
+
+    machine.try_run(&format!("topic list -b {}", machine.registry_url())).fails(1, "speaks HTTP");
+}
