@@ -1,7 +1,9 @@
-//! Rewrites command lines that people type from habit into the forms that the parser knows.
+//! Rewrites command lines that people type from habit into the forms that the parser knows,
+//! or names the command that they are looking for.
 
 use std::ffi::OsString;
 
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use ottla_config::config::unit::duration;
 
 /// The flags of all commands that ask brokers, and whether each takes a value.
@@ -14,6 +16,33 @@ const CLIENT_FLAGS: [(&str, bool); 7] = [
     ("--timeout", true),
     ("--json", false),
 ];
+
+/// Commands of other programs, each with ours for the same job.
+const FOREIGN_COMMANDS: [(&str, &str); 6] = [
+    ("cluster info", "cluster describe"),
+    ("cluster metadata", "cluster describe"),
+    ("cluster status", "cluster health"),
+    ("topic consume", "consume"),
+    ("topic produce", "produce"),
+    ("version", "--version"),
+];
+
+/// Adds our command to the parser's `error`, if `words` name that of another program.
+pub fn with_hint(mut error: clap::Error, words: &[OsString]) -> clap::Error {
+    let unknown = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string);
+    let Some(unknown) = unknown.filter(|_| error.kind() == ErrorKind::InvalidSubcommand) else {
+        return error;
+    };
+
+    let first = word(words, 1);
+    let typed = if first == unknown { unknown } else { format!("{first} {unknown}") };
+    if let Some((_, ours)) = FOREIGN_COMMANDS.iter().find(|(foreign, _)| *foreign == typed) {
+        let hint = format!("the command for that is 'ottla {ours}'");
+        error.remove(ContextKind::SuggestedSubcommand);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![hint.into()]));
+    }
+    error
+}
 
 /// `words` begin with the name of the program.
 pub fn rewrite(mut words: Vec<OsString>) -> Vec<OsString> {

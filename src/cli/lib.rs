@@ -175,7 +175,10 @@ pub fn run(version: &'static str) -> ExitCode {
     profile::hide_variables(&words);
 
     let parser = || Cli::command().version(version);
-    let matches = parser().get_matches_from(habits::rewrite(words));
+    let words = habits::rewrite(words);
+    let matches = parser()
+        .try_get_matches_from(&words)
+        .unwrap_or_else(|error| habits::with_hint(error, &words).exit());
     let cli =
         Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut parser()).exit());
 

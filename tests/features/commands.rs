@@ -197,3 +197,15 @@ fn a_port_for_http_is_named_as_one() {
 
     machine.try_run(&format!("topic list -b {}", machine.registry_url())).fails(1, "speaks HTTP");
 }
+
+#[test]
+fn the_command_of_another_program_is_answered_with_ours() {
+    let machine = Machine::new();
+    for (typed, ours) in [
+        ("topic consume orders", "'ottla consume'"),
+        ("--json cluster info", "'ottla cluster describe'"),
+        ("version", "'ottla --version'"),
+    ] {
+        machine.try_run(typed).fails(2, ours);
+    }
+}
