@@ -29,10 +29,15 @@ pub(super) fn parse(text: &str) -> Result<IdedExpr, InvalidExpression> {
     parser().parse(text).or_else(|_| parser().parse(&with_wide_integers(text))).map_err(|all| {
         let first = all.errors.first();
         let (column, message) = first.map_or((0, "syntax error"), |error| (error.pos.1, &error.msg));
+        let hint = if has_lone_equals_sign(text) { "To compare, write ==. " } else { "" };
         InvalidExpression(format!(
-            "{message} (at column {column} of the expression). To search for a text, put it in quotes"
+            "{message} (at column {column} of the expression). {hint}To search for a text, put it in quotes"
         ))
     })
+}
+
+fn has_lone_equals_sign(text: &str) -> bool {
+    text.split(|character| !"=!<>".contains(character)).any(|operator| operator == "=")
 }
 
 /// Gives integers that are too large for CEL the type that they have in a record.

@@ -125,6 +125,7 @@ fn a_wrong_expression_is_refused_with_advice() {
         ("offset.x == 1", "offset has no field x"),
         ("Order{id: 1} == 1", "no message types"),
         ("", "column"),
+        ("value.total = 5", "write =="),
         ("status = paid", "put it in quotes"),
         ("text contains 'a'", "column"),
         ("partition == '0'", "compares a number with a string"),
