@@ -209,3 +209,11 @@ fn the_command_of_another_program_is_answered_with_ours() {
         machine.try_run(typed).fails(2, ours);
     }
 }
+
+#[test]
+fn a_cluster_for_development_exits_with_4_on_a_taken_port() {
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = taken.local_addr().unwrap().port();
+
+    Machine::new().try_run(&format!("dev --port {port}")).fails(4, "is taken");
+}

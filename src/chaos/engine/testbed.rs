@@ -89,7 +89,7 @@ impl Testbed {
             listeners.push(listener.map_err(|error| Failure::Request {
                 code: CONFLICT,
                 line: format!(
-                    "cannot listen on port {port}: {error}. --port names the first of others"
+                    "cannot listen on port {port}: {error}. Choose another first port with --port"
                 ),
             })?);
         }

@@ -18,6 +18,7 @@ use ottla_storage::directory::meta_properties::{self, MetaProperties};
 
 use super::Arguments;
 use crate::failure::Failure;
+use crate::refusal::CONFLICT;
 use crate::security::{self, Setup};
 
 /// The number of nodes in a new directory, without `--nodes`.
@@ -303,9 +304,12 @@ fn first_port(requested: u16, count: u16) -> Result<u16, Failure> {
         }
         return match taken(requested) {
             None => Ok(requested),
-            Some(port) => Err(Failure::Other(format!(
-                "port {port} is taken: --port names the first of others, 0 draws free ones"
-            ))),
+            Some(port) => Err(Failure::Request {
+                code: CONFLICT,
+                line: format!(
+                    "port {port} is taken. Choose another first port with --port, or free ones with --port 0"
+                ),
+            }),
         };
     }
     for _ in 0..DRAWS_MAX {
@@ -386,7 +390,7 @@ mod tests {
         let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let port = taken.local_addr().unwrap().port();
         let said = first_port(port - 1, 2).unwrap_err().to_string();
-        assert!(said.starts_with("port ") && said.ends_with("0 draws free ones"), "{said}");
+        assert!(said.starts_with("port ") && said.ends_with("--port 0"), "{said}");
         assert_eq!(first_port(65_000, 600).unwrap_err().code(), 78);
     }
 
