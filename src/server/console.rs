@@ -85,6 +85,8 @@ pub(crate) trait Backend: Send + Sync {
         caller: &'a Caller,
         call: Call,
     ) -> Boxed<'a, Result<Reply, CallError>>;
+    /// Where clients reach `broker`: at the listener that the console stands for, if it has that.
+    fn client_address(&self, broker: i32) -> Option<String>;
     /// Whether the caller has Describe on the cluster. Asking leaves no line in the audit log.
     fn may_describe_cluster(&self, caller: &Caller) -> bool;
     fn log_in(&self, proof: Proof, host: IpAddr) -> Boxed<'_, Option<User>>;

@@ -171,3 +171,17 @@ fn a_group_that_is_too_large_for_a_request_fails_its_own_page_and_no_other() {
         "{groups}"
     );
 }
+
+#[test]
+fn brokers_are_listed_with_the_address_that_clients_use() {
+    let mut machine = Machine::new();
+    machine.serve(&format!(
+        "--data-dir data -D listeners=CLIENT://{},INTERNAL://{} \
+         -D listener.security.protocol.map=CLIENT:PLAINTEXT,INTERNAL:PLAINTEXT \
+         -D inter.broker.listener.name=INTERNAL -D http.client.listener=CLIENT",
+        machine.address(),
+        machine.controller_address()
+    ));
+
+    assert_eq!(machine.get("/api/brokers").json()["brokers"][0]["address"], machine.address());
+}

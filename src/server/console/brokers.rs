@@ -123,7 +123,10 @@ pub(super) async fn list(cluster: &Cluster) -> Outcome<Brokers> {
 
     let brokers = survey.brokers.iter().map(|broker| Broker {
         id: broker.id,
-        address: broker.address.clone(),
+        address: cluster
+            .backend
+            .client_address(broker.id)
+            .unwrap_or_else(|| broker.address.clone()),
         rack: broker.rack.clone(),
         is_up: survey.is_up(broker.id),
         leaders: all.iter().filter(|partition| partition.leader == Some(broker.id)).count(),

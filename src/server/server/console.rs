@@ -32,6 +32,7 @@ use crate::security::principal::Principal;
 use crate::security::sasl::Mechanism;
 use crate::security::sasl::scram::random_text;
 use crate::security::tls::settings::ClientAuth;
+use crate::types::address::format_address;
 use crate::types::{Instant, NodeId};
 
 mod login;
@@ -272,6 +273,13 @@ impl Backend for NodeBackend {
                 node => self.relay(node, caller, &call).await,
             }
         })
+    }
+
+    fn client_address(&self, broker: i32) -> Option<String> {
+        let image = self.broker.image();
+        let listener = self.settings.listener.as_deref()?;
+        let endpoint = image.brokers.get(&NodeId(broker))?.endpoint(listener)?;
+        Some(format_address(&endpoint.host, endpoint.port))
     }
 
     fn may_describe_cluster(&self, caller: &Caller) -> bool {
