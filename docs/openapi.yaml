@@ -25,6 +25,11 @@ paths:
                 - { type: object, required: [token], properties: { token: *string } }
       responses: &done { "200": { $ref: "#/components/responses/Done" }, default: *problem }
     delete: { summary: Log out, responses: *done }
+  /rights:
+    get:
+      summary: What the user may change
+      parameters: [{ name: name, in: query, description: A topic or a group., schema: *string }]
+      responses: { "200": { $ref: "#/components/responses/Rights" }, default: *problem }
   /overview:
     get: { summary: The health of the cluster, responses: { "200": { $ref: "#/components/responses/Overview" }, default: *problem } }
   /overview/lag:
@@ -352,6 +357,22 @@ components:
                 type: [object, "null"]
                 required: [user, cluster_id, node_id, version, is_current, is_read_only]
                 properties: { user: *string, cluster_id: *string, node_id: *integer, version: *string, is_current: *boolean, is_read_only: *boolean }
+    Rights:
+      description: "`alter_access` is for users and ACLs"
+      content:
+        application/json:
+          schema:
+            type: object
+            required: [produce, add_partitions, delete_records, delete_topic, reset_group, delete_group, alter_access, alter_quotas]
+            properties:
+              produce: *boolean
+              add_partitions: *boolean
+              delete_records: *boolean
+              delete_topic: *boolean
+              reset_group: *boolean
+              delete_group: *boolean
+              alter_access: *boolean
+              alter_quotas: *boolean
     Overview:
       description: Of the topics that the user may see. `warnings` say what was not checked
       content:

@@ -56,6 +56,7 @@ def test_every_node_shows_the_whole_cluster(cluster, orders):
         assert sum(it["end"] for it in partitions) == 3000 and {it["leader"] for it in partitions} == {1, 2, 3}
         [row] = api.get("topics", filter=orders.upper())["items"]
         assert row["size_bytes"] == sum(it["size_bytes"] for it in partitions) > 300_000
+        assert all(api.get("rights", name=orders).values())
         assert api.get("topic/summary", name=orders) == row and row["records"] == 3000
         listed = api.get("brokers")
         assert [len(it["disks"]) for it in listed["brokers"]] == [1, 1, 1]

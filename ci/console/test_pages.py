@@ -18,7 +18,7 @@ from clusters import Cluster, wait_until
 from confluent_kafka import Consumer
 from console_api import HTTP, Api, url_of
 from playwright.sync_api import expect
-from secure import READ, TOPIC, acl
+from secure import READ, TOPIC, WRITE, acl
 
 from .conftest import (
     CURRENCY,
@@ -459,6 +459,16 @@ def test_an_administrator_logs_in_and_manages_access(page, secured):
         expect(page.get_by_role("row", name=row)).to_have_count(0)
     press(page, "Log out")
     expect(page.get_by_role("heading", name="Log in")).to_be_visible()
+
+
+def test_a_user_is_offered_only_the_changes_that_the_acls_allow(page, secured):
+    secured.allow(acl("bob", WRITE, TOPIC, "invoices"))
+    visit(page, secured.nodes[1], "topic?name=invoices")
+    fill(page, User="bob", Password="bob-secret")
+    press(page, "Log in")
+
+    expect(page.get_by_role("button", name="Produce")).to_be_visible()
+    expect(page.get_by_role("button", name=re.compile("Delete|Add partitions"))).to_have_count(0)
 
 
 def test_a_read_only_console_offers_no_change(page, keep):

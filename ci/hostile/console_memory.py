@@ -164,7 +164,7 @@ def prepare(cluster: SecureCluster) -> None:
 
 
 def reads() -> Iterator[Request]:
-    for path in ("session", "overview", "overview/lag", "traffic", "brokers", "reassignments", "tiers", "backup", "schemas", "users", "acls", "quotas"):
+    for path in ("session", "rights", "overview", "overview/lag", "traffic", "brokers", "reassignments", "tiers", "backup", "schemas", "users", "acls", "quotas"):
         yield Request(f"GET {path}")
     for path, column in (("topics", "records"), ("groups", "lag"), ("groups", "name"), ("queues", "waiting"), ("transactions", "id")):
         yield Request(f"GET {path}", {"sort": column})

@@ -27,6 +27,7 @@ use crate::client::envelope::Caller;
 use crate::env::erased::Boxed;
 use crate::http::gate::Gate;
 use crate::http::message::{self, Body, Request, Response};
+use crate::security::acl::{Operation, ResourceType};
 use crate::security::budget::{self, Budget, Spender};
 use crate::security::principal::Principal;
 use crate::types::Instant;
@@ -45,6 +46,7 @@ mod parameters;
 mod problem;
 mod queues;
 mod records;
+mod rights;
 mod schemas;
 mod search;
 pub(crate) mod sessions;
@@ -87,8 +89,9 @@ pub(crate) trait Backend: Send + Sync {
     ) -> Boxed<'a, Result<Reply, CallError>>;
     /// Where clients reach `broker`: at the listener that the console stands for, if it has that.
     fn client_address(&self, broker: i32) -> Option<String>;
-    /// Whether the caller has Describe on the cluster. Asking leaves no line in the audit log.
-    fn may_describe_cluster(&self, caller: &Caller) -> bool;
+    /// Whether the ACLs allow the caller this operation. Asking leaves no line in the audit log.
+    fn allows(&self, caller: &Caller, operation: Operation, kind: ResourceType, name: &str)
+    -> bool;
     fn log_in(&self, proof: Proof, host: IpAddr) -> Boxed<'_, Option<User>>;
     /// `None` if no rule maps its subject.
     fn user_of_certificate(&self, certificate: &[u8]) -> Option<Principal>;
@@ -232,6 +235,7 @@ impl Console {
         let reply = Responder(cluster);
         let path = &request.path()["/api/".len()..];
         let handler: Handler<'a> = match (request.head.method.as_str(), path) {
+            ("GET", "rights") => reply.json(rights::describe(cluster, query.read()?)),
             ("GET", "overview") => reply.json(overview::describe(cluster)),
             ("GET", "traffic") => reply.json(overview::traffic(cluster)),
             ("GET", "brokers") => reply.json(brokers::list(cluster)),

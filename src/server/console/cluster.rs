@@ -22,6 +22,7 @@ use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::metadata_response::{MetadataResponse, MetadataResponseTopic};
 use crate::protocol::wire::reader::Reader;
 use crate::protocol::wire::{DecodeError, Request, Text};
+use crate::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use crate::security::budget::{ConsoleMemory, Spender};
 use crate::security::principal::Principal;
 use crate::types::Instant;
@@ -61,7 +62,9 @@ impl Cluster {
         charged: Arc<Account>,
     ) -> Cluster {
         let caller = Caller::new(user, host, Some(Text::from(CLIENT_ID)));
-        let limits = ConsoleMemory::of_user(backend.may_describe_cluster(&caller));
+        let is_operator =
+            backend.allows(&caller, Operation::Describe, ResourceType::Cluster, CLUSTER_NAME);
+        let limits = ConsoleMemory::of_user(is_operator);
         let memory = Arc::new(Allowance::new(limits, charged));
         Cluster { backend, memory, caller, silent: Arc::default() }
     }
@@ -85,7 +88,11 @@ impl Cluster {
     }
 
     pub fn may_describe(&self) -> bool {
-        self.backend.may_describe_cluster(&self.caller)
+        self.allows(Operation::Describe, ResourceType::Cluster, CLUSTER_NAME)
+    }
+
+    pub fn allows(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {
+        self.backend.allows(&self.caller, operation, kind, name)
     }
 
     /// A line for each broker that has not answered.

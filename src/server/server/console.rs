@@ -192,16 +192,6 @@ impl NodeBackend {
         postcard::from_bytes(&response.response_data.unwrap_or_default())
             .map_err(|_| CallError::IncompleteResponse)
     }
-
-    fn allows(
-        &self,
-        caller: &Caller,
-        (operation, kind, name): (Operation, ResourceType, &str),
-    ) -> bool {
-        self.broker
-            .access(&caller.principal(), caller.address, "Console")
-            .allows(operation, kind, name)
-    }
 }
 
 impl Backend for NodeBackend {
@@ -282,11 +272,16 @@ impl Backend for NodeBackend {
         Some(format_address(&endpoint.host, endpoint.port))
     }
 
-    fn may_describe_cluster(&self, caller: &Caller) -> bool {
-        self.allows(
-            caller,
-            (Operation::Describe, ResourceType::Cluster, crate::security::acl::CLUSTER_NAME),
-        )
+    fn allows(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+        kind: ResourceType,
+        name: &str,
+    ) -> bool {
+        self.broker
+            .access(&caller.principal(), caller.address, "Console")
+            .allows(operation, kind, name)
     }
 
     fn log_in(&self, proof: Proof, host: IpAddr) -> Boxed<'_, Option<User>> {

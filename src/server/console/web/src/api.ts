@@ -11,6 +11,7 @@ export type Query = Record<string, string | number | boolean | null | undefined>
 const READ_MS = 12_000;
 const CHANGE_MS = 40_000;
 const REFRESH_MS = 2000;
+const RIGHTS_REFRESH_MS = 10_000;
 /** Makes all views ask again. */
 export const REFRESH = "refresh";
 
@@ -103,4 +104,9 @@ export function useLive<T>(path: string, refreshMs = REFRESH_MS): Live<T> {
     };
   }, [path]);
   return live;
+}
+
+/** What the user may change in the cluster, and in the topic or group `name`. Nothing, until the node has answered. */
+export function useRights(name?: string): Partial<Body<"Rights">> {
+  return useLive<Body<"Rights">>(withQuery("rights", { name }), RIGHTS_REFRESH_MS).data ?? {};
 }

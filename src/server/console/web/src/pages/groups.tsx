@@ -1,6 +1,6 @@
 import type { VNode } from "preact";
 import { useState } from "preact/hooks";
-import { type Body, call, change, type Schemas, useLive, withQuery } from "../api";
+import { type Body, call, change, type Schemas, useLive, useRights, withQuery } from "../api";
 import { age, count, few, NONE, plural, visible } from "../format";
 import { Action, Input, numberOrNull, Position, positionOf, Select, type Values } from "../forms";
 import { Badge, Filter, Heading, List, Loaded, Paged, Places, Tabs, Tiles, TopicLink } from "../parts";
@@ -153,6 +153,7 @@ export function Members({ name }: { name: string }): VNode {
 export function Group({ name }: { name: string }): VNode {
   const { page, sort, tab } = currentRoute().query;
   const live = useLive<Body<"Group">>(withQuery("group", tab === "members" ? { name } : { name, page, sort }));
+  const may = useRights(name);
   const remove = async (): Promise<void> => {
     await change("DELETE", withQuery("group", { name }));
     location.hash = href("groups");
@@ -165,16 +166,18 @@ export function Group({ name }: { name: string }): VNode {
             Show as a queue
           </a>
         )}
-        <Reset group={name} topics={live.data?.topics ?? []} />
-        <Action
-          label="Delete"
-          title={`Delete ${visible(name)}?`}
-          submit="Delete the group"
-          isDangerous
-          onSubmit={remove}
-        >
-          <p>Its committed offsets are lost.</p>
-        </Action>
+        {may.reset_group && <Reset group={name} topics={live.data?.topics ?? []} />}
+        {may.delete_group && (
+          <Action
+            label="Delete"
+            title={`Delete ${visible(name)}?`}
+            submit="Delete the group"
+            isDangerous
+            onSubmit={remove}
+          >
+            <p>Its committed offsets are lost.</p>
+          </Action>
+        )}
       </Heading>
       <Loaded live={live}>
         {(it) => (

@@ -1,5 +1,5 @@
 import type { VNode } from "preact";
-import { type Body, change, type Schemas, withQuery } from "../api";
+import { type Body, change, type Schemas, useRights, withQuery } from "../api";
 import { count, size, visible } from "../format";
 import { Action, Input, Select, type Values } from "../forms";
 import { Badge, Filter, Heading, List, Tabs } from "../parts";
@@ -17,15 +17,18 @@ function Remove({ what, run }: { what: string; run: () => Promise<unknown> }): V
 }
 
 function Users(): VNode {
+  const may = useRights();
   const save = (it: Values): Promise<unknown> => change("PUT", "users", { name: it("name"), password: it("password") });
   return (
     <>
       <div class="row toolbar">
         <Filter label="Filter users" />
-        <Action label="Add a user, or change a password" title="User and password" submit="Save" onSubmit={save}>
-          <Input label="User" name="name" required />
-          <Input label="Password" name="password" type="password" autocomplete="new-password" required />
-        </Action>
+        {may.alter_access && (
+          <Action label="Add a user, or change a password" title="User and password" submit="Save" onSubmit={save}>
+            <Input label="User" name="name" required />
+            <Input label="Password" name="password" type="password" autocomplete="new-password" required />
+          </Action>
+        )}
       </div>
       <List<Body<"Users">["items"][number]>
         path="users"
@@ -40,9 +43,10 @@ function Users(): VNode {
           ["Mechanisms", (it) => it.mechanisms.join(", "), "text", "mechanisms"],
           [
             "Change",
-            ({ name }) => (
-              <Remove what={`the user ${name}`} run={() => change("DELETE", withQuery("users", { name }))} />
-            ),
+            ({ name }) =>
+              may.alter_access && (
+                <Remove what={`the user ${name}`} run={() => change("DELETE", withQuery("users", { name }))} />
+              ),
           ],
         ]}
       />
@@ -51,6 +55,7 @@ function Users(): VNode {
 }
 
 function Acls(): VNode {
+  const may = useRights();
   const add = (it: Values): Promise<unknown> =>
     change("POST", "acls", Object.fromEntries(ACL_FIELDS.map((name) => [name, it(name)])));
   const resource = (it: Schemas["Acl"]): string =>
@@ -61,21 +66,23 @@ function Acls(): VNode {
     <>
       <div class="row toolbar">
         <Filter label="Filter ACLs" />
-        <Action label="New ACL" title="New ACL" submit="Add" onSubmit={add}>
-          <div class="row">
-            <Input label="Principal" name="principal" defaultValue="User:" required wide />
-            <Input label="Host" name="host" defaultValue="*" required />
-          </div>
-          <div class="row">
-            <Select label="Permission" name="permission" options={["Allow", "Deny"]} />
-            <Select label="Operation" name="operation" options={OPERATIONS.split(" ")} />
-            <Select label="Resource" name="resource_type" options={RESOURCES.split(" ")} />
-          </div>
-          <div class="row">
-            <Input label="Name, * for all, or kafka-cluster" name="resource_name" required wide />
-            <Select label="Pattern" name="pattern_type" options={["Literal", "Prefixed"]} />
-          </div>
-        </Action>
+        {may.alter_access && (
+          <Action label="New ACL" title="New ACL" submit="Add" onSubmit={add}>
+            <div class="row">
+              <Input label="Principal" name="principal" defaultValue="User:" required wide />
+              <Input label="Host" name="host" defaultValue="*" required />
+            </div>
+            <div class="row">
+              <Select label="Permission" name="permission" options={["Allow", "Deny"]} />
+              <Select label="Operation" name="operation" options={OPERATIONS.split(" ")} />
+              <Select label="Resource" name="resource_type" options={RESOURCES.split(" ")} />
+            </div>
+            <div class="row">
+              <Input label="Name, * for all, or kafka-cluster" name="resource_name" required wide />
+              <Select label="Pattern" name="pattern_type" options={["Literal", "Prefixed"]} />
+            </div>
+          </Action>
+        )}
       </div>
       <List<Schemas["Acl"]>
         path="acls"
@@ -92,7 +99,10 @@ function Acls(): VNode {
           ["Operation", (it) => it.operation, "text", "operation"],
           ["Resource", (it) => visible(resource(it)), "wide", "resource_name"],
           ["Host", (it) => visible(it.host), "text", "host"],
-          ["Change", (it) => <Remove what={rule(it)} run={() => change("DELETE", withQuery("acls", it))} />],
+          [
+            "Change",
+            (it) => may.alter_access && <Remove what={rule(it)} run={() => change("DELETE", withQuery("acls", it))} />,
+          ],
         ]}
       />
     </>
@@ -100,6 +110,7 @@ function Acls(): VNode {
 }
 
 function Quotas(): VNode {
+  const may = useRights();
   const save = (it: Values): Promise<unknown> => {
     const entity = Object.fromEntries(ENTITIES.filter(it).map((kind) => [kind, it(kind) === "*" ? null : it(kind)]));
     return change("PUT", "quotas", { entity, key: it("key"), value: Number(it("value")) });
@@ -112,18 +123,20 @@ function Quotas(): VNode {
     <>
       <div class="row toolbar">
         <Filter label="Filter quotas" />
-        <Action label="Set a quota" title="Set a quota" submit="Save" onSubmit={save}>
-          <p>Name a user, a client id or both, or else an address. * sets the default.</p>
-          <div class="row">
-            <Input label="User" name="user" wide />
-            <Input label="Client id" name="client-id" wide />
-            <Input label="Address" name="ip" wide />
-          </div>
-          <div class="row">
-            <Select label="Quota" name="key" options={QUOTAS.split(" ")} />
-            <Input label="Value" name="value" type="number" min={0} step="any" required />
-          </div>
-        </Action>
+        {may.alter_quotas && (
+          <Action label="Set a quota" title="Set a quota" submit="Save" onSubmit={save}>
+            <p>Name a user, a client id or both, or else an address. * sets the default.</p>
+            <div class="row">
+              <Input label="User" name="user" wide />
+              <Input label="Client id" name="client-id" wide />
+              <Input label="Address" name="ip" wide />
+            </div>
+            <div class="row">
+              <Select label="Quota" name="key" options={QUOTAS.split(" ")} />
+              <Input label="Value" name="value" type="number" min={0} step="any" required />
+            </div>
+          </Action>
+        )}
       </div>
       <List<Schemas["Quota"]>
         path="quotas"
@@ -140,9 +153,10 @@ function Quotas(): VNode {
           ],
           [
             "Change",
-            (it) => (
-              <Remove what={`${it.key} of ${who(it)}`} run={() => change("PUT", "quotas", { ...it, value: null })} />
-            ),
+            (it) =>
+              may.alter_quotas && (
+                <Remove what={`${it.key} of ${who(it)}`} run={() => change("PUT", "quotas", { ...it, value: null })} />
+              ),
           ],
         ]}
       />

@@ -1,6 +1,6 @@
 import type { VNode } from "preact";
 import { useMemo, useRef } from "preact/hooks";
-import { type Body, change, useLive, withQuery } from "../api";
+import { type Body, change, useLive, useRights, withQuery } from "../api";
 import { age, count, NONE, size } from "../format";
 import { Action, Area, Input, numberOrNull, pairs, type Values } from "../forms";
 import { Badge, Filter, Heading, List, Tabs, TopicLink } from "../parts";
@@ -158,6 +158,7 @@ function Facts({ name }: { name: string }): VNode | null {
 
 export function Topic({ name }: { name: string }): VNode {
   const path = withQuery("topic", { name });
+  const may = useRights(name);
   const remove = async (values: Values): Promise<void> => {
     if (values("name") !== name) throw new Error("that is not the name of this topic");
     await change("DELETE", path);
@@ -166,21 +167,25 @@ export function Topic({ name }: { name: string }): VNode {
   return (
     <>
       <Heading kind="Topic" title={name}>
-        <Produce topic={name} />
-        <Action
-          label="Add partitions"
-          title="Add partitions"
-          submit="Add"
-          onSubmit={(it) => change("PATCH", path, { partitions: Number(it("count")) })}
-        >
-          <p>A key may map to another partition from then on. The number can never be lowered.</p>
-          <Input label="New number of partitions" name="count" type="number" min={2} required />
-        </Action>
-        <Trim name={name} />
-        <Action label="Delete" title={`Delete ${name}?`} submit="Delete the topic" isDangerous onSubmit={remove}>
-          <p>All its records are lost.</p>
-          <Input label="Type its name" name="name" required />
-        </Action>
+        {may.produce && <Produce topic={name} />}
+        {may.add_partitions && (
+          <Action
+            label="Add partitions"
+            title="Add partitions"
+            submit="Add"
+            onSubmit={(it) => change("PATCH", path, { partitions: Number(it("count")) })}
+          >
+            <p>A key may map to another partition from then on. The number can never be lowered.</p>
+            <Input label="New number of partitions" name="count" type="number" min={2} required />
+          </Action>
+        )}
+        {may.delete_records && <Trim name={name} />}
+        {may.delete_topic && (
+          <Action label="Delete" title={`Delete ${name}?`} submit="Delete the topic" isDangerous onSubmit={remove}>
+            <p>All its records are lost.</p>
+            <Input label="Type its name" name="name" required />
+          </Action>
+        )}
       </Heading>
       <Tabs
         name={name}
