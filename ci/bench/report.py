@@ -75,15 +75,16 @@ def document(facts, sections):
 
 
 HEADLINES = [
-    ("1", "CPU-s/GB", "Produce 1 KB records: broker CPU seconds per GB"),
+    ("1", "MB/s", "Produce 1 KB records: MB/s"),
+    ("1", "CPU-s/GB", "The same: broker CPU seconds per GB"),
     ("3", "requests/s", "One record per request, 16 producers: requests per second"),
     ("15", "10 at once: transactions/s", "Transactions per second, 10 producers"),
-    ("20", "CPU-s/GB", "Three replicas: CPU seconds of all brokers per GB"),
+    ("20", "MB/s", "Three replicas: MB/s"),
+    ("20", "CPU-s/GB", "The same: CPU seconds of all brokers per GB"),
     ("5", "p50 ms", "One partition: median latency from producer to consumer, ms"),
     ("5", "p99 ms", "The same: p99, ms"),
     ("30", "1,000: p50 ms", "Keyed records into 1,000 partitions on a disk with a cloud's limits: median latency, ms"),
     ("30", "1,000: device bytes/byte", "The same: bytes written for each byte of records"),
-    ("31", "MB/s", "The same: the most MB/s below a p99 of 100 ms"),
     ("7", "at rest MiB", "Memory at rest, MiB"),
     ("7", "start ms", "Start to the first answer, ms"),
 ]
