@@ -173,7 +173,7 @@ fn a_closed_pipe_is_no_error() {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     let mut command = Command::new(env!("CARGO_BIN_EXE_ottla"));
-    let output = command.args(["completions", "bash"]).stdout(writer).output().unwrap();
+    let output = command.env_clear().args(["completions", "bash"]).stdout(writer).output().unwrap();
     assert_eq!((output.status.code(), &output.stderr[..]), (Some(0), &b""[..]));
 }
 

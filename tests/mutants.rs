@@ -15,7 +15,10 @@ fn every_planted_bug_still_applies() {
         paths.filter(|path| path.extension() == Some(OsStr::new("patch"))).collect();
     assert!(!patches.is_empty(), "sim/mutants holds no patch");
     for patch in patches {
+        // A hook of git sets variables that name its own repository and index.
         let mut git = Command::new("git");
+        git.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+
         let output = git.current_dir(root).args(["apply", "--check"]).arg(&patch).output().unwrap();
         let why = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{} no longer applies:\n{why}", patch.display());

@@ -18,6 +18,7 @@ mod consume;
 mod group;
 mod help;
 mod produce;
+mod variables;
 
 struct Broker {
     env: TokioEnv,
