@@ -295,7 +295,7 @@ fn produce(record_count: usize, value_bytes: usize, acks: i16) -> Bytes {
         ..TopicProduceData::default()
     };
     let topic_data = vec![topic];
-    frame(&ProduceRequest { acks, timeout_ms: 1000, topic_data, ..Default::default() }, 9)
+    frame(&ProduceRequest { acks, timeout_ms: 60_000, topic_data, ..Default::default() }, 9)
 }
 
 /// From the socket through the log to the answer: what a request costs does not depend on how many

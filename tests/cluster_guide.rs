@@ -102,7 +102,9 @@ fn the_guide_makes_a_cluster_that_is_restarted_node_by_node_and_survives_a_lost_
     let mut machines = Machines::new();
     (0..3).for_each(|at| machines.start(at));
     (0..3).for_each(|at| machines.wait_until_ready(at));
-    assert_eq!(machines.ask("cluster describe").matches("active\n").count(), 3);
+    eventually("all brokers are active", || {
+        machines.ask("cluster describe").matches("active\n").count() == 3
+    });
     let created = machines.ask("topic create orders --partitions 6 --json");
     assert!(created.contains(r#""replication_factor":3"#), "{created}");
 

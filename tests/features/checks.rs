@@ -148,7 +148,7 @@ fn kafkas_tools_do_not_take_a_partition_without_a_leader_for_an_empty_one() {
     let offsets = format!("kafka-get-offsets {flags}");
     let consumer = format!("kafka-console-consumer {flags} --from-beginning --timeout-ms 500");
     assert_eq!(one.run(&offsets).lines().count(), 2);
-    one.run(&consumer);
+    eventually("the consumer is served in its time", || one.try_run(&consumer).code == Some(0));
 
     two.kill();
     eventually("broker 2 is fenced", || one.try_run("cluster unregister 2 --yes").code == Some(0));

@@ -19,11 +19,15 @@ fn only_a_controller_gets_a_vote_and_only_at_its_own_address() {
 
     let add = |words: &str| one.try_run(&format!("cluster voters add {words}"));
     let at_controller = format!("CONTROLLER://{}", controller.controller_address());
+
+    // A controller registers in the background, also after its node has begun to serve.
+    let at_client_port = || add(&format!("3 CONTROLLER://{}", controller.address()));
+    eventually("node 3 has registered", || at_client_port().stderr.contains("has registered"));
+
     add("2").fails(1, "node 2 has not registered as a controller");
     add(&format!("2 {at_controller}")).fails(1, "is another node");
     add(&format!("2 CONTROLLER://{}", broker.address())).fails(1, "answers as a broker");
-    let at_client_port = add(&format!("3 CONTROLLER://{}", controller.address()));
-    at_client_port.fails(1, &format!("has registered {}", controller.controller_address()));
+    at_client_port().fails(1, &format!("has registered {}", controller.controller_address()));
 
     let voters = || one.run("cluster describe").matches("follower").count();
     assert_eq!(voters(), 0);

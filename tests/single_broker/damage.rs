@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
 use ottla::directory::error::DirectoryError;
@@ -263,6 +263,12 @@ fn a_voter_of_a_larger_quorum_does_not_lead_alone() {
 fn a_log_on_another_file_system_is_refused_by_name() {
     let dir = used(&[], true);
     let Ok(other) = tempfile::tempdir_in("/dev/shm") else { return };
+    let device = |path: &Path| fs::metadata(path).unwrap().dev();
+    if device(other.path()) == device(dir.path()) {
+        // TMPDIR is there, too.
+        return;
+    }
+
     let (log, moved) = (dir.path().join("beta-0"), other.path().join("beta-0"));
     copy(&log, &moved);
     fs::remove_dir_all(&log).unwrap();

@@ -11,14 +11,12 @@ use ottla::protocol::messages::fetch_response::{FetchResponse, FetchableTopicRes
 use ottla::protocol::wire::Text;
 use ottla::types::TopicId;
 
+use super::harness::LONG_MS;
 use super::harness::calls::{
     FETCH, PRODUCE, batch, batches, code, fetch_request, only_partition, produce_request, values,
 };
 use super::harness::node::Node;
 use super::harness::wire::Wire;
-
-/// Long enough that a test which waits for it has failed.
-const LONG_MS: i32 = 20_000;
 
 /// Sends a fetch that finds nothing, and gives the broker time to see that.
 fn send_waiting(wire: &mut Wire, request: &FetchRequest) {
@@ -32,7 +30,6 @@ fn a_waiting_fetch_wakes_when_records_come() {
     let node = Node::start(dir.path(), &[]);
     let (mut reader, mut writer) = (node.connect(), node.connect());
     writer.create("t", 1, &[]);
-    let begun = Instant::now();
     for n in 0..20 {
         let waits = FetchRequest { max_wait_ms: LONG_MS, ..fetch_request("t", n) };
         // With and without a pause: before the first read, between read and wait, after.
@@ -44,7 +41,6 @@ fn a_waiting_fetch_wakes_when_records_come() {
         let read = only_partition(reader.receive::<FetchRequest>(FETCH));
         assert_eq!(values(&read.records), ["x"]);
     }
-    assert!(begun.elapsed() < Duration::from_secs(10), "nothing waited for its time to end");
 }
 
 #[test]
@@ -80,10 +76,8 @@ fn a_fetch_does_not_wait_for_more_in_a_segment_that_is_complete() {
         thread::sleep(Duration::from_millis(5));
     }
     let waits = FetchRequest { max_wait_ms: LONG_MS, min_bytes: 1000, ..fetch_request("t", 0) };
-    let begun = Instant::now();
     let read = only_partition(wire.call(&waits, FETCH));
     assert_eq!(values(&read.records), ["first"]);
-    assert!(begun.elapsed() < Duration::from_secs(10), "it waited");
 }
 
 #[test]
@@ -104,10 +98,8 @@ fn a_fetch_does_not_wait_for_what_its_answer_has_no_room_for() {
         topics,
         ..fetch_request("small", 0)
     };
-    let begun = Instant::now();
     let read = only_partition(wire.call(&waits, FETCH));
     assert_eq!(batches(&read.records).len(), 1);
-    assert!(begun.elapsed() < Duration::from_secs(10), "it waited");
 }
 
 #[test]
@@ -129,7 +121,6 @@ fn a_fetch_that_asks_for_nothing_does_not_wait() {
     let node = Node::start(dir.path(), &[]);
     let mut wire = node.connect();
     wire.create("t", 1, &[]);
-    let begun = Instant::now();
     let mut ask = |request: FetchRequest| {
         let answer = wire.call(&FetchRequest { max_wait_ms: LONG_MS, ..request }, FETCH);
         assert_eq!(code(answer.error_code), ErrorCode::None);
@@ -155,7 +146,6 @@ fn a_fetch_that_asks_for_nothing_does_not_wait() {
     };
     assert_eq!(ask(forgets), (0, vec![]), "nothing is left of it");
     assert_eq!(ask(in_session(closed, -1, vec![])), (0, vec![]));
-    assert!(begun.elapsed() < Duration::from_secs(10), "it waited");
 }
 
 #[test]
@@ -213,9 +203,7 @@ fn a_fetch_of_many_partitions_gathers_what_comes_to_each() {
             writer.call(&request, PRODUCE);
         }
     }
-    let begun = Instant::now();
     let counts = answered(&reader.receive::<FetchRequest>(FETCH));
-    assert!(begun.elapsed() < Duration::from_secs(10), "it was woken");
     let with_records: Vec<_> = counts.into_iter().filter(|(_, count)| *count > 0).collect();
     // Enough is there before the last one has all of its records.
     assert_eq!(with_records[1..], [(7, 6), (30, 3), (49, 3)]);

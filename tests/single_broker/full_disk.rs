@@ -2,7 +2,7 @@
 //! reads, starts and stops; records are taken again as soon as there is room.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use ottla::protocol::error::ErrorCode;
 
@@ -54,9 +54,12 @@ fn expect_records_taken(wire: &mut Wire, topic: &str) {
 }
 
 fn stop_promptly(dir: &Path, node: Node) {
+    // After the grace, a process would be ended without a clean stop.
+    let grace = configured(dir, &OFTEN).shutdown_grace;
     let begun = Instant::now();
     node.stop().unwrap();
-    assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
+
+    assert!(begun.elapsed() < grace, "{:?}", begun.elapsed());
     assert!(dir.join(".kafka_cleanshutdown").exists());
 }
 

@@ -52,8 +52,8 @@ impl Wire {
         };
         let request = JoinGroupRequest {
             group_id: Text::from(GROUP),
-            session_timeout_ms: 30_000,
-            rebalance_timeout_ms: 30_000,
+            session_timeout_ms: 600_000,
+            rebalance_timeout_ms: 600_000,
             member_id: member_id.clone(),
             protocol_type: Text::from("test"),
             protocols: vec![protocol],
@@ -167,7 +167,7 @@ fn members_and_offsets_survive_stops_and_deaths() {
 #[test]
 fn a_stop_does_not_wait_for_those_who_wait_for_others() {
     let dir = tempfile::tempdir().unwrap();
-    let node = Node::start(dir.path(), OPTIONS);
+    let mut node = Node::start(dir.path(), OPTIONS);
     let (mut first, mut second) = (node.connect(), node.connect());
     first.find_coordinator();
     let leader = first.join(&Text::default());
@@ -177,10 +177,13 @@ fn a_stop_does_not_wait_for_those_who_wait_for_others() {
     eventually("the group rebalances", || {
         first.heartbeat(&leader) == ErrorCode::RebalanceInProgress
     });
+
+    // The rest of the stop takes as long as the disk does.
     let begun = std::time::Instant::now();
-    node.stop().unwrap();
-    assert!(begun.elapsed() < DRAIN_MAX, "stopped after {:?}", begun.elapsed());
+    node.begin_stop();
     assert!(waiting.join().is_err(), "its connection is closed");
+    assert!(begun.elapsed() < DRAIN_MAX, "closed after {:?}", begun.elapsed());
+    node.ended().unwrap();
 }
 
 #[test]

@@ -11,6 +11,12 @@ use std::time::{Duration, Instant};
 /// Nothing here takes so long unless it is broken. After 60 s the broker closes any stalled connection.
 pub const PATIENCE: Duration = Duration::from_secs(55);
 
+/// For requests that must not time out, however slow the disk is.
+pub const TIMEOUT_MS: i32 = PATIENCE.as_millis() as i32;
+
+/// A fetch that waits so long fails its test, because the connection gives up after `PATIENCE`.
+pub const LONG_MS: i32 = 10 * TIMEOUT_MS;
+
 /// A stop that waits for a connection takes at least this long.
 pub const DRAIN_MAX: Duration = Duration::from_secs(10);
 

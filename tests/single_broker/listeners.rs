@@ -46,10 +46,10 @@ fn a_controller_listener_serves_what_controllers_do_and_no_more() {
 
     controller.create("made-at-the-controller", 1, &[]);
     // The broker follows the controller a moment later.
-    let unknown = ErrorCode::UnknownTopicOrPartition;
+    let too_early = [ErrorCode::UnknownTopicOrPartition, ErrorCode::NotLeaderOrFollower];
     let produced = loop {
         let produced = client.produce("made-at-the-controller", batch(&["a"]));
-        if code(produced.error_code) != unknown {
+        if !too_early.contains(&code(produced.error_code)) {
             break produced;
         }
     };

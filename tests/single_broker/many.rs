@@ -32,10 +32,10 @@ use ottla::protocol::wire::{Request, Text};
 use super::harness::calls::{
     FETCH, METADATA, PRODUCE, batch, expect_service, fetch_request, produce_request,
 };
-use super::harness::eventually;
 use super::harness::faults::{Faults, faulty_env};
 use super::harness::node::{Node, configured};
 use super::harness::wire::Wire;
+use super::harness::{TIMEOUT_MS, eventually};
 use super::process::Process;
 
 const MANY: usize = 20_000;
@@ -96,7 +96,7 @@ fn many_unknown_topics_are_answered() {
 
     let partitions = vec![DeleteRecordsPartition::default()];
     let topics = entries(|n| DeleteRecordsTopic { name: name(n), partitions: partitions.clone() });
-    answers(&node, &DeleteRecordsRequest { topics, timeout_ms: 1000 }, 2);
+    answers(&node, &DeleteRecordsRequest { topics, timeout_ms: TIMEOUT_MS }, 2);
     expect_service(node.address());
 }
 
@@ -116,7 +116,7 @@ fn records_of_many_partitions_are_deleted_with_a_few_syncs() {
     let partitions = (0..PARTITIONS + 1).map(delete).collect();
     let topics = vec![DeleteRecordsTopic { name: Text::from("t"), partitions }];
     let before = faults.syncs();
-    let answer = wire.call(&DeleteRecordsRequest { topics, timeout_ms: 1000 }, 2);
+    let answer = wire.call(&DeleteRecordsRequest { topics, timeout_ms: TIMEOUT_MS }, 2);
     let syncs = faults.syncs() - before;
     let (last, others) = answer.topics[0].partitions.split_last().unwrap();
     assert_eq!(last.error_code, ErrorCode::UnknownTopicOrPartition.code());
@@ -189,17 +189,28 @@ fn many_changes_are_answered() {
         replication_factor: 1,
         ..CreatableTopic::default()
     };
-    let request =
-        CreateTopicsRequest { topics: entries(created), timeout_ms: 1000, validate_only: true };
+    let request = CreateTopicsRequest {
+        topics: entries(created),
+        timeout_ms: TIMEOUT_MS,
+        validate_only: true,
+    };
     answers(&node, &request, 7);
 
     let deleted = |n| DeleteTopicState { name: Some(name(n)), ..Default::default() };
     let topics = entries(deleted);
-    answers(&node, &DeleteTopicsRequest { topics, timeout_ms: 1000, ..Default::default() }, 6);
+    answers(
+        &node,
+        &DeleteTopicsRequest { topics, timeout_ms: TIMEOUT_MS, ..Default::default() },
+        6,
+    );
 
     let grown = |n| CreatePartitionsTopic { name: name(n), count: 2, assignments: None };
     let topics = entries(grown);
-    answers(&node, &CreatePartitionsRequest { topics, timeout_ms: 1000, ..Default::default() }, 3);
+    answers(
+        &node,
+        &CreatePartitionsRequest { topics, timeout_ms: TIMEOUT_MS, ..Default::default() },
+        3,
+    );
 
     let described = |n| DescribeConfigsResource {
         resource_type: 2,

@@ -7,6 +7,7 @@ use ottla::protocol::messages::delete_records_request::{
 use ottla::protocol::records::build::BatchOptions;
 use ottla::protocol::wire::Text;
 
+use super::harness::TIMEOUT_MS;
 use super::harness::calls::{batch_of, code, now_ms, record_at};
 use super::harness::node::Node;
 use super::harness::wire::Wire;
@@ -18,7 +19,7 @@ impl Wire {
     pub fn delete_records(&mut self, topic: &str, to: i64) -> (ErrorCode, i64) {
         let partition = DeleteRecordsPartition { partition_index: 0, offset: to };
         let topic = DeleteRecordsTopic { name: Text::new(topic), partitions: vec![partition] };
-        let request = DeleteRecordsRequest { topics: vec![topic], timeout_ms: 10_000 };
+        let request = DeleteRecordsRequest { topics: vec![topic], timeout_ms: TIMEOUT_MS };
         let response = self.call(&request, 2);
         let result = &response.topics[0].partitions[0];
         (code(result.error_code), result.low_watermark)

@@ -8,6 +8,7 @@ use ottla::protocol::records::build::BatchOptions;
 use ottla::protocol::records::compression::Codec;
 use ottla::types::TopicId;
 
+use super::harness::TIMEOUT_MS;
 use super::harness::calls::{
     PRODUCE, batch, batch_of, code, fetch_request, idempotent, only_partition, produce_request,
     record, record_at, values,
@@ -151,7 +152,7 @@ fn topics_are_written_by_id_too() {
         let named = produce_request("t", 0, batch(&["a"]), 1);
         let data = named.topic_data.into_iter().map(|topic| TopicProduceData { topic_id, ..topic });
         let request = ProduceRequest { topic_data: data.collect(), acks: 1, ..Default::default() };
-        let response = wire.call(&ProduceRequest { timeout_ms: 10_000, ..request }, 13);
+        let response = wire.call(&ProduceRequest { timeout_ms: TIMEOUT_MS, ..request }, 13);
         code(response.responses[0].partition_responses[0].error_code)
     };
     assert_eq!(produce(topic_id), ErrorCode::None);

@@ -15,10 +15,10 @@ use ottla::protocol::wire::Text;
 use ottla::types::ProducerId;
 
 use super::harness::calls::{batch, batch_of, code, idempotent, now_ms, record_at};
-use super::harness::eventually;
 use super::harness::faults::{Faults, faulty_env};
 use super::harness::node::{Node, configured};
 use super::harness::wire::Wire;
+use super::harness::{TIMEOUT_MS, eventually};
 
 const TOPIC: i8 = 2;
 
@@ -55,7 +55,7 @@ fn grow(wire: &mut Wire, topic: &str, count: i32) {
     let topic = CreatePartitionsTopic { name: Text::new(topic), count, assignments: None };
     let request = CreatePartitionsRequest {
         topics: vec![topic],
-        timeout_ms: 10_000,
+        timeout_ms: TIMEOUT_MS,
         ..CreatePartitionsRequest::default()
     };
     let response = wire.call(&request, 3);

@@ -188,6 +188,7 @@ fn a_retry_of_a_deleted_batch_is_recognized_after_a_move_to_another_directory() 
         let dirs = vec![AlterReplicaLogDir { path: to.display().to_string().into(), topics }];
         wire.call(&AlterReplicaLogDirsRequest { dirs }, 2);
         eventually("the log has moved", || !from.join("t-0").exists());
+        eventually("the copy serves", || wire.list_offset("t", -1).1 == 1);
 
         let retried = wire.produce("t", idempotent(id, epoch, 0, &["once"]));
         assert_eq!((retried.error_code, retried.base_offset), (0, 0));

@@ -9,16 +9,16 @@ use ottla::protocol::wire::Text;
 use ottla::types::TopicId;
 
 use super::harness::calls::{batch, code, fetch_request, only_partition, produce_request};
-use super::harness::eventually;
 use super::harness::node::Node;
 use super::harness::wire::Wire;
+use super::harness::{TIMEOUT_MS, eventually};
 
 impl Wire {
     pub fn delete(&mut self, name: &str) {
         let topic = DeleteTopicState { name: Some(Text::new(name)), ..Default::default() };
         let request = DeleteTopicsRequest {
             topics: vec![topic],
-            timeout_ms: 10_000,
+            timeout_ms: TIMEOUT_MS,
             ..DeleteTopicsRequest::default()
         };
         let response = self.call(&request, 6);
@@ -98,7 +98,7 @@ fn hundreds_of_topics_come_and_go_in_one_request() {
     });
     let request = CreateTopicsRequest {
         topics: created.collect(),
-        timeout_ms: 30_000,
+        timeout_ms: TIMEOUT_MS,
         ..CreateTopicsRequest::default()
     };
     let response = wire.call(&request, 7);
@@ -109,7 +109,7 @@ fn hundreds_of_topics_come_and_go_in_one_request() {
         .map(|name| DeleteTopicState { name: Some(name.clone()), ..DeleteTopicState::default() });
     let request = DeleteTopicsRequest {
         topics: deleted.collect(),
-        timeout_ms: 30_000,
+        timeout_ms: TIMEOUT_MS,
         ..DeleteTopicsRequest::default()
     };
     let response = wire.call(&request, 6);

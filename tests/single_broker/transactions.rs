@@ -311,11 +311,15 @@ fn who_takes_too_long_or_has_a_successor_is_fenced() {
     let mut wire = node.connect();
     wire.create("t", 1, &[]);
     for (name, rules) in [("old", Rules::Old), ("new", Rules::New)] {
-        let mut slow = Transactional::begin(&node, name, rules, 100);
-        assert_eq!(slow.produce("t", &["slow"]), ErrorCode::None);
-        let end = wire.list_offset("t", -1).1;
-        eventually("it is aborted", || wire.read_committed("t").1 == end + 1);
-        let late = slow.end(false);
+        // On a slow disk, a short transaction times out before its first record is written.
+        let with_record = [100, 1000, 20_000].into_iter().find_map(|timeout_ms| {
+            let mut producer = Transactional::begin(&node, name, rules, timeout_ms);
+            (producer.produce("t", &["slow"]) == ErrorCode::None).then_some(producer)
+        });
+        let mut slow = with_record.expect("a record is written in time");
+
+        eventually("it is aborted", || wire.read_committed("t").1 == wire.list_offset("t", -1).1);
+        let late = until_final("the abort is complete", || slow.end(false));
         match rules {
             Rules::Old => assert_eq!(late, ErrorCode::ProducerFenced),
             Rules::New => assert_eq!(late, ErrorCode::None, "it goes on with the next epoch"),
@@ -453,6 +457,9 @@ fn what_is_read_and_written_in_transactions_is_there_exactly_once() {
             node = Node::start(dir.path(), OPTIONS);
         }
     }
+
+    // The marker of the output may follow that of the offsets.
+    eventually("all is stable", || wire.read_committed("out").1 == wire.list_offset("out", -1).1);
     assert_eq!(wire.read_committed("out").0, input);
     node.stop().unwrap();
 }

@@ -26,6 +26,7 @@ use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Pro
 use ottla::protocol::wire::{Records, Text};
 use ottla::types::{ProducerId, TopicId};
 
+use super::TIMEOUT_MS;
 use super::wire::Wire;
 
 /// The last versions that name topics by name.
@@ -78,7 +79,7 @@ pub fn produce_request(topic: &str, index: i32, records: Bytes, acks: i16) -> Pr
     };
     ProduceRequest {
         acks,
-        timeout_ms: 30_000,
+        timeout_ms: TIMEOUT_MS,
         topic_data: vec![topic],
         ..ProduceRequest::default()
     }

@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::mpsc::{self, Receiver};
-use std::time::Duration;
 
 use ottla::config::builder::{ConfigBuilder, StartupConfig};
 use ottla::config::layers::Origin;
@@ -98,8 +97,13 @@ impl Node {
 
     /// A clean stop.
     pub fn stop(mut self) -> Result<(), RunError> {
-        drop(self.stop.take());
+        self.begin_stop();
         self.ended()
+    }
+
+    /// Begins a clean stop, which `ended` waits for.
+    pub fn begin_stop(&mut self) {
+        drop(self.stop.take());
     }
 
     /// Waits until the node ends of itself, or as it was told.
@@ -116,7 +120,7 @@ impl Node {
         let runtime = self.runtime.take().expect("killed once");
         // So that nobody mistakes the death for a stop.
         let _keep = self.stop.take();
-        runtime.shutdown_timeout(Duration::from_secs(10));
+        runtime.shutdown_timeout(PATIENCE);
     }
 }
 
@@ -124,7 +128,7 @@ impl Drop for Node {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             std::mem::forget(self.stop.take());
-            runtime.shutdown_timeout(Duration::from_secs(10));
+            runtime.shutdown_timeout(PATIENCE);
         }
     }
 }

@@ -78,6 +78,16 @@ impl Wire {
         self.receive::<R>(version)
     }
 
+    /// For a node that may end at any moment. `None`: it has ended without a response.
+    pub fn try_call<R: Request>(&mut self, request: &R, version: i16) -> Option<R::Response> {
+        let frame = self.frame(request, version);
+        self.stream.write_all(&frame).ok()?;
+
+        let frame = self.try_receive_frame()?;
+        self.awaited += 1;
+        Some(decode_response::<R>(frame, version).expect("a sound answer").1)
+    }
+
     /// The broker closes the connection without another byte.
     pub fn expect_closed(&mut self) {
         let mut byte = [0];

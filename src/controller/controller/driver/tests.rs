@@ -119,7 +119,7 @@ impl Node {
             ..CreatableTopic::default()
         };
         let topics = vec![topic];
-        let request = CreateTopicsRequest { topics, timeout_ms: 5000, validate_only: false };
+        let request = CreateTopicsRequest { topics, timeout_ms: 60_000, validate_only: false };
         self.started.controller.handle(request).await.topics[0].error_code
     }
 
