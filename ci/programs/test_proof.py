@@ -67,7 +67,7 @@ def test_a_crash_at_the_first_assignment_fires(folder):
     assert [fault["text"].endswith("first assignment") and fault["fired"] for fault in run["faults"]] == [True]
 
 
-def test_a_plan_of_the_last_release_still_fails(folder):
+def test_a_plan_of_an_earlier_release_still_fails(folder):
     plan = str(HERE / "released-plan.json")
     done = chaos(folder, "replay", "--replays=1", plan, "--", *PYTHON, "at-least-once", code=10)
     assert done.stdout.startswith("violated: seed 2: invoices has duplicates")

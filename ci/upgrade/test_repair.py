@@ -1,40 +1,27 @@
-"""A node of the release serves no repair. Today's build then only reports, and repairs after the upgrade."""
+"""Today's build and the release repair each other's corrupt batches."""
 
-from pathlib import Path
-
-import clusters
+import pytest
+from clusters import wait_until
 from commands import ottla
 from corrupt_segments import FIELDS, stored_batches
 
-from . import builds
+from .builds import OPTIONS, RELEASED, SECONDS_MAX, TODAY
 
 
-def test_a_corrupt_batch_waits_until_its_peers_are_upgraded(tmp_path: Path) -> None:
-    cluster = clusters.Cluster(tmp_path, ["ottla"] * 3, options={**builds.OPTIONS, "log.scrub.interval.ms": 300})
-    today, *released = cluster.nodes.values()
-    today.binary = builds.TODAY
-    for node in released:
-        node.binary = builds.RELEASED
+@pytest.mark.parametrize(("of_damaged", "of_peers"), [(TODAY, RELEASED), (RELEASED, TODAY)], ids=["today", "released"])
+def test_a_corrupt_batch_is_repaired_from_peers_of_the_other_version(new_cluster, of_damaged, of_peers):
+    cluster = new_cluster(options={**OPTIONS, "log.scrub.interval.ms": 300})
+    damaged, *peers = cluster.nodes.values()
+    damaged.binary = of_damaged
+    for node in peers:
+        node.binary = of_peers
 
-    try:
-        cluster.start()
-        ottla(cluster, "topic", "create", "t", "-r", 3)
-        for value in "abc":
-            ottla(cluster, "produce", "t", stdin=value)
-        clusters.wait_until(lambda: len(stored_batches(today, "t-0")) == 3)
+    ottla(cluster.start(), "topic", "create", "t", "-r", 3)
+    for value in "abc":
+        ottla(cluster, "produce", "t", stdin=value)
+    wait_until(lambda: len(stored_batches(damaged, "t-0")) == 3)
 
-        first, corrupt, last = stored_batches(today, "t-0")
-        corrupt.corrupt(FIELDS[-1])
-        clusters.wait_until(lambda: "cannot be repaired yet" in today.log.read_text())
-
-        ottla(cluster, "produce", "t", stdin="d")
-        assert first.is_intact() and last.is_intact()
-        assert not list(tmp_path.rglob("*-stray"))
-
-        released[0].stop()
-        released[0].binary = builds.TODAY
-        released[0].start()
-        clusters.wait_until(corrupt.is_intact)
-        assert ottla(cluster, "consume", "t", "-e").stdout == "a\nb\nc\nd\n"
-    finally:
-        cluster.discard()
+    _, batch, _ = stored_batches(damaged, "t-0")
+    batch.corrupt(FIELDS[-1])
+    wait_until(batch.is_intact, SECONDS_MAX)
+    assert ottla(cluster, "consume", "t", "-e").stdout == "a\nb\nc\n"
