@@ -46,6 +46,8 @@ mod single_node;
 mod spelling;
 pub mod store;
 pub mod stored;
+#[doc(hidden)]
+pub mod substitute;
 pub mod suggest;
 #[cfg(test)]
 mod tests;

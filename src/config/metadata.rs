@@ -14,6 +14,7 @@ pub mod events;
 pub mod handle;
 pub mod image;
 pub mod image_writer;
+mod in_force;
 pub mod map;
 pub mod quotas;
 pub mod record;

@@ -58,7 +58,7 @@ use ottla_config::{config, metadata, security};
 use ottla_controller::{controller, quorum};
 use ottla_protocol as protocol;
 use ottla_schema::{schema, search};
-use ottla_storage::{directory, log, partition, remote, storage};
+use ottla_storage::{directory, log, partition, remote};
 
 mod console;
 #[deny(missing_docs)]

@@ -61,22 +61,15 @@ pub(super) fn apply_broker_config(broker: &Broker, delta: &MetadataDelta, image:
         return;
     }
     let layers = layers_at(broker, image);
-    let resolved = BrokerConfig::resolve(&layers)
-        .and_then(|config| Ok((config, ReplicationQuotas::resolve(&layers)?)));
-    match resolved {
-        Ok((config, quotas)) => {
-            let count = config.num_replica_fetchers;
-            let old = broker.cluster.settings.swap(Arc::new(Settings { layers, config, quotas }));
-            if old.config.num_replica_fetchers != count {
-                broker
-                    .storage
-                    .partitions
-                    .all()
-                    .iter()
-                    .for_each(|it| broker.fetchers.update_fetcher(&it.partition));
-            }
+    let config = BrokerConfig::resolve(&layers).expect("only valid values are in force");
+    let quotas = ReplicationQuotas::resolve(&layers).expect("only valid values are in force");
+
+    let count = config.num_replica_fetchers;
+    let old = broker.cluster.settings.swap(Arc::new(Settings { layers, config, quotas }));
+    if old.config.num_replica_fetchers != count {
+        for hosted in broker.storage.partitions.all() {
+            broker.fetchers.update_fetcher(&hosted.partition);
         }
-        Err(error) => warn!(%error, "dynamic options ignored"),
     }
 }
 
@@ -105,11 +98,17 @@ fn take_changes(layers: &mut Layers, new: &Layers) -> usize {
             Some(_) if option.is_sensitive() => "(hidden)",
             Some(value) => value,
         });
-        if option.is_read_only() || OF_CONTROLLER.contains(&option.name) {
+
+        // Without a time in milliseconds, the hours of the start count again, and may be invalid.
+        let mut changed_layers = layers.clone();
+        changed_layers.set_startup(&name, new.startup(&name).cloned());
+        let is_valid = BrokerConfig::resolve(&changed_layers).is_ok();
+
+        if option.is_read_only() || OF_CONTROLLER.contains(&option.name) || !is_valid {
             warn!(option = name, from, to, "this change of the configuration needs a restart");
         } else if ResourceType::Broker.unsupported_reason(&name).is_none() {
             info!(option = name, from, to, "option reloaded");
-            layers.set_startup(&name, new.startup(&name).cloned());
+            *layers = changed_layers;
             changed += 1;
         }
     }

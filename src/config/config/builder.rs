@@ -21,7 +21,7 @@ use super::sasl::HTTP_CLIENT_LISTENER;
 use super::toml_text::{self, TomlError};
 use super::unit::Unit;
 use super::variable::{Lookup, VariableError, expand_with, is_provider_key};
-use super::{environment, redact, security, single_node, spelling, suggest, unsupported};
+use super::{environment, quota, redact, security, single_node, spelling, suggest, unsupported};
 use crate::types::cold::{ColdCollect, ColdSort};
 
 #[derive(Clone, Debug, Default)]
@@ -320,6 +320,7 @@ impl ConfigBuilder {
                 Err(error) => warnings.push(format!("{error}; it is ignored")),
             }
         }
+        warnings.extend(quota::remove_invalid(&mut self.settings));
         let overrides = std::mem::take(&mut self.overrides);
         let layers = Layers::new(self.settings.clone());
         errors.extend(

@@ -1,6 +1,8 @@
 //! The rates of replication. Kafka's tools set them for the time of a reassignment.
 
-use super::layers::{ConfigError, Layers};
+use std::collections::BTreeMap;
+
+use super::layers::{ConfigError, Layers, Setting};
 use super::option::{at_least, options};
 
 options! {
@@ -30,4 +32,19 @@ impl ReplicationQuotas {
     pub fn resolve(layers: &Layers) -> Result<ReplicationQuotas, ConfigError> {
         ReplicationQuotas::read(|option| layers.effective(option))
     }
+}
+
+/// Kafka does not read these rates from a file, so an invalid one there stops no start. Returns a
+/// warning for each.
+pub(super) fn remove_invalid(settings: &mut BTreeMap<String, Setting>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for option in QUOTA_OPTIONS {
+        if let Some(Setting { value, origin }) = settings.get(option.name)
+            && let Err(invalid) = option.check(value)
+        {
+            warnings.push(format!("{invalid} (set by {origin}); it is ignored"));
+            settings.remove(option.name);
+        }
+    }
+    warnings
 }

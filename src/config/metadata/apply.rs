@@ -3,7 +3,6 @@
 //! A record of an unknown type stops the replay, as in Kafka, because the image would be wrong without it.
 //! The log is not changed.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::metadata::acls;
@@ -18,7 +17,6 @@ use crate::metadata::unmanaged::deep_copy;
 use crate::protocol::messages::MetadataRecord;
 use crate::protocol::messages::broker_registration_change_record::BrokerRegistrationChangeRecord;
 use crate::protocol::messages::clear_elr_record::ClearElrRecord;
-use crate::protocol::messages::config_record::ConfigRecord;
 use crate::protocol::messages::feature_level_record::FeatureLevelRecord;
 use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
 use crate::protocol::messages::partition_record::PartitionRecord;
@@ -212,7 +210,7 @@ impl MetadataImage {
             "the count contains the partitions of each topic"
         );
         self.partition_count -= partitions;
-        self.configs.remove(&ConfigResource::topic(&topic.name));
+        self.store_config(ConfigResource::topic(&topic.name), ConfigOverrides::new());
         Ok(())
     }
 
@@ -251,23 +249,6 @@ impl MetadataImage {
         partition.change(m)?;
         Arc::make_mut(topic).set_partition(index, partition);
         Ok(())
-    }
-
-    fn set_config(&mut self, m: &ConfigRecord) {
-        let resource = ConfigResource::new(m.resource_type, &m.resource_name);
-        let mut overrides = match self.configs.get(&resource) {
-            Some(held) => ConfigOverrides::clone(held),
-            None => BTreeMap::new(),
-        };
-        match &m.value {
-            Some(value) => overrides.insert((*m.name).into(), (**value).into()),
-            None => overrides.remove(&*m.name),
-        };
-        if overrides.is_empty() {
-            self.configs.remove(&resource);
-        } else {
-            self.configs.insert(resource, Arc::new(overrides));
-        }
     }
 
     /// Clears the eligible leader replicas of a topic, or of all topics if the name is empty.

@@ -204,7 +204,7 @@ impl Images<'_> {
             ConfigResource::GROUP => format!("group {}", shortened(name)),
             _ => format!("subscription {}", shortened(name)),
         };
-        let (old, new) = (self.old.config(resource), self.new.config(resource));
+        let (old, new) = (self.old.stored_config(resource), self.new.stored_config(resource));
         for key in old.keys().chain(new.keys()).cold_collect::<BTreeSet<_>>() {
             // The value of an unknown key may be a secret.
             let option = resource.owner().and_then(|owner| owner.option(key));

@@ -7,6 +7,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use crate::config::alter::ResourceType;
+use crate::config::substitute::Substitute;
 use crate::metadata::acls::Acls;
 use crate::metadata::credentials::Credentials;
 use crate::metadata::map::CowMap;
@@ -27,7 +28,10 @@ pub struct MetadataImage {
     pub topic_ids: CowMap<Arc<str>, TopicId>,
     /// The number of all partitions, which is updated with each change.
     pub partition_count: u64,
+    /// The options as they are stored. `config` gives those that are in force.
     pub configs: CowMap<ConfigResource, Arc<ConfigOverrides>>,
+    /// The resources of `configs` that have an invalid value. `store_config` keeps both in step.
+    pub substituted: CowMap<ConfigResource, Arc<Substituted>>,
     /// The first producer id that is not allocated yet.
     pub next_producer_id: i64,
     pub acls: Acls,
@@ -37,6 +41,14 @@ pub struct MetadataImage {
 }
 
 pub type ConfigOverrides = BTreeMap<Arc<str>, Arc<str>>;
+
+/// The options of a resource that stores invalid values.
+#[derive(Debug, PartialEq)]
+pub struct Substituted {
+    pub in_force: ConfigOverrides,
+    /// By the names of the invalid options.
+    pub substitutes: BTreeMap<Arc<str>, Substitute>,
+}
 
 /// The position of an image in the log. Two images with different positions may have the same
 /// contents.
@@ -175,8 +187,16 @@ impl MetadataImage {
         self.brokers.values().filter(|broker| !broker.fenced)
     }
 
-    /// The overrides set on exactly this resource; empty when there are none.
+    /// The overrides that are in force on exactly this resource; empty when there are none.
     pub fn config(&self, resource: &ConfigResource) -> &ConfigOverrides {
+        match self.substituted.get(resource) {
+            Some(substituted) => &substituted.in_force,
+            None => self.stored_config(resource),
+        }
+    }
+
+    /// The overrides of this resource as they were written, also the invalid ones.
+    pub fn stored_config(&self, resource: &ConfigResource) -> &ConfigOverrides {
         static NONE: ConfigOverrides = BTreeMap::new();
         self.configs.get(resource).map_or(&NONE, |overrides| overrides)
     }

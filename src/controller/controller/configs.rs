@@ -222,7 +222,7 @@ fn as_incremental(
     let resources = request.resources.iter().map(|resource| {
         let current = ConfigResource::new(resource.resource_type, &resource.resource_name);
         let unnamed = image
-            .config(&current)
+            .stored_config(&current)
             .keys()
             .filter(|current| resource.configs.iter().all(|config| *config.name != ***current));
         // A client that replaces all options knows nothing of these.
@@ -379,7 +379,7 @@ fn apply(
     resource: &ConfigResource,
     changes: Changes,
 ) -> Vec<MetadataRecord> {
-    let current = context.image.config(resource);
+    let current = context.image.stored_config(resource);
     let mut records: Vec<MetadataRecord> = Vec::new();
     let mut elr_unsound = false;
     for (name, value) in changes {

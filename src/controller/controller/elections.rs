@@ -9,11 +9,9 @@
 //! - A broker that may come back soon stays in the ISR until its session ends. The high watermark waits for
 //!   it. If it has lost records all the same, it finds that out before it leads (`partition/replica/confirmation`).
 
-use std::collections::BTreeMap;
-
 use crate::config::layers::Layers;
 use crate::config::topic::TopicConfig;
-use crate::controller::context::{Context, owned_overrides};
+use crate::controller::context::Context;
 use crate::controller::partition_change::{Election, NoLiveLeader, PartitionChangeBuilder, Target};
 use crate::controller::sessions::{Presence, Sessions};
 use crate::metadata::image::{ConfigOverrides, ConfigResource, MetadataImage};
@@ -101,10 +99,7 @@ impl<'a> BrokerPresence<'a> {
 
     pub fn topic(&'a self, topic: &'a Topic) -> TopicElections<'a> {
         let overrides = self.image.config(&ConfigResource::topic(&topic.name));
-        // A data directory may have overrides that this version refuses.
-        let config = TopicConfig::resolve(&owned_overrides(overrides), self.layers)
-            .or_else(|_| TopicConfig::resolve(&BTreeMap::new(), self.layers))
-            .unwrap_or_default();
+        let config = self.image.topic_options(&topic.name, self.layers);
         TopicElections {
             broker_presence: self,
             topic,

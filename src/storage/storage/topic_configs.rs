@@ -3,12 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ottla_base::warn;
-
 use crate::config::settings::Settings;
 use crate::config::topic::TopicConfig;
-use crate::metadata::image::{ConfigResource, MetadataImage};
-use crate::types::cold::ColdCollect;
+use crate::metadata::image::MetadataImage;
 
 /// The options of the topics of one image: looked up once for all partitions of a topic.
 pub(super) struct TopicConfigs<'a> {
@@ -28,15 +25,8 @@ impl TopicConfigs<'_> {
     }
 }
 
-/// The options of a topic. If a data directory from elsewhere has invalid ones, this logs a warning and
-/// uses the broker's options.
 fn topic_config(settings: &Settings, image: &MetadataImage, topic: &str) -> Arc<TopicConfig> {
-    let overrides = image.config(&ConfigResource::topic(topic)).iter().map(owned).cold_collect();
-    let resolved = TopicConfig::resolve(&overrides, &settings.layers).or_else(|error| {
-        warn!(topic, %error, "topic options ignored");
-        TopicConfig::resolve(&BTreeMap::new(), &settings.layers)
-    });
-    let mut config = resolved.unwrap_or_default();
+    let mut config = image.topic_options(topic, &settings.layers);
     if settings.config.log_retention_time_paused {
         config.retention_ms = -1;
     }

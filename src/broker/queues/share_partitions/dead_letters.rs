@@ -19,7 +19,6 @@ use crate::coordinator::share::ShareKey;
 use crate::delivery::window::DueLetters;
 use crate::env::clock::Clock;
 use crate::env::{Branches, Env};
-use crate::metadata::image::ConfigResource;
 use crate::metadata::topic::Topic;
 use crate::partition::led_partition::LedPartition;
 use crate::partition::produce::ProduceError;
@@ -37,7 +36,6 @@ use crate::security::budget::Spender;
 use crate::to_code::ToCode;
 use crate::types::Instant;
 use crate::types::bound::Bound;
-use crate::types::cold::ColdCollect;
 
 mod copies;
 mod letter;
@@ -253,11 +251,8 @@ async fn prepare_topic(queues: &Queues, name: &str) -> Result<TopicConfig, Lette
         check(created.topics.first().map(|it| it.error_code)).map_err(LetterError::NotCreated)?;
     }
     let image = queues.cluster.image();
-    let own = image.config(&ConfigResource::topic(name)).iter();
-    let own = own.map(|(key, value)| (key.to_string(), value.to_string())).cold_collect();
-    let config = TopicConfig::resolve(&own, &settings.layers);
-    let config = config.ok().filter(|it| it.errors_deadletterqueue_group_enable);
-    config.ok_or(LetterError::NotEnabled)
+    let config = image.topic_options(name, &settings.layers);
+    config.errors_deadletterqueue_group_enable.then_some(config).ok_or(LetterError::NotEnabled)
 }
 
 /// Returns when all in-sync replicas have the batch.

@@ -75,6 +75,7 @@ impl RestoreLayout {
             controllers: BTreeMap::new(),
             topics: Default::default(),
             configs: Default::default(),
+            substituted: Default::default(),
             next_producer_id: point.next_producer_id + PRODUCER_ID_JUMP,
             ..old.clone()
         };
@@ -89,7 +90,11 @@ impl RestoreLayout {
             layout.configure(resource.clone(), overrides, None);
         }
         let cluster = ConfigResource::all_brokers();
-        layout.configure(cluster.clone(), old.config(&cluster), Some((RETENTION_PAUSED, true)));
+        layout.configure(
+            cluster.clone(),
+            old.stored_config(&cluster),
+            Some((RETENTION_PAUSED, true)),
+        );
         let mut placed = 0;
         for topic in
             old.topics.values().filter(|it| only.as_ref().is_none_or(|only| only.0 == *it.name))
@@ -114,7 +119,7 @@ impl RestoreLayout {
             let change = (is_tiered || store.is_none()).then_some((TIERED, is_tiered));
             layout.configure(
                 ConfigResource::topic(&name),
-                old.config(&ConfigResource::topic(&topic.name)),
+                old.stored_config(&ConfigResource::topic(&topic.name)),
                 change,
             );
             let mut new = Topic { id: topic.id, name, partitions: Default::default() };
@@ -133,7 +138,7 @@ impl RestoreLayout {
     /// Notes what the new cluster must know of its restore. `sources` are the stores that its segments may be in.
     pub fn with_facts(mut self, config: &BrokerConfig, sources: &[&str]) -> RestoreLayout {
         let cluster = ConfigResource::all_brokers();
-        let mut overrides = self.image.config(&cluster).clone();
+        let mut overrides = self.image.stored_config(&cluster).clone();
         let mut set = |name: &str, value: &str| overrides.insert(name.into(), value.into());
 
         set(RESTORE_ID.name, &self.id);
@@ -145,7 +150,7 @@ impl RestoreLayout {
             set(RESTORE_SOURCES.name, &sources.join(", "));
         }
 
-        self.image.configs.insert(cluster, Arc::new(overrides));
+        self.image.store_config(cluster, overrides);
         self
     }
 
@@ -163,7 +168,7 @@ impl RestoreLayout {
                 && flag.is_none_or(|it| *it.0 != **name)
         });
         overrides.extend(flag.filter(|it| it.1).map(|it| (it.0.into(), "true".into())));
-        self.image.configs.insert(resource, Arc::new(overrides));
+        self.image.store_config(resource, overrides);
     }
 
     pub fn records(&self) -> Vec<MetadataRecord> {

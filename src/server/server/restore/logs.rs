@@ -7,7 +7,6 @@ use std::sync::Arc;
 use super::RestoreError;
 use super::disk_error;
 use crate::config::builder::StartupConfig;
-use crate::config::topic::TopicConfig;
 use crate::directory::name::TopicPartition;
 use crate::directory::offset_checkpoint::{
     CheckpointOffsets, OffsetCheckpoint, Offsets, render_offsets,
@@ -22,7 +21,6 @@ use crate::log::atomic_write::write_atomically;
 use crate::log::checkpoint::{LogCheckpoint, write_checkpoints};
 use crate::log::recovery::CheckpointState;
 use crate::log::write_error::WriteError;
-use crate::metadata::image::ConfigResource;
 use crate::partition::maintenance::log_config;
 use crate::protocol::records::batch::Batch;
 use crate::protocol::records::build::{BatchBuilder, BatchOptions};
@@ -32,7 +30,6 @@ use crate::remote::manifest::{Manifest, RemoteSegment};
 use crate::remote::point_reader::{PointReader, StoredLog};
 use crate::server::restore::layout::{OFFSET_JUMP, RestoreLayout};
 use crate::server::restore::transactions::CommitDecisions;
-use crate::types::cold::ColdCollect;
 use crate::types::{LeaderEpoch, Offset};
 
 pub(super) struct LogWriter<'a> {
@@ -58,14 +55,7 @@ impl LogWriter<'_> {
         let (path, now_ms) = (directory.join(name.to_string()), env.clock().wall_ms());
         let failed =
             |error: &dyn std::fmt::Display| disk_error(&path)(io::Error::other(error.to_string()));
-        let overrides = self
-            .layout
-            .image
-            .config(&ConfigResource::topic(&topic.name))
-            .iter()
-            .map(crate::storage::topic_configs::owned)
-            .cold_collect();
-        let options = TopicConfig::resolve(&overrides, &self.start.layers).unwrap_or_default();
+        let options = self.layout.image.topic_options(&topic.name, &self.start.layers);
         let mut config = log_config(&options, i64::MAX, 0);
         let mut batches = self.reader.batches(stored, start);
         let mut next = batches.next().await?;

@@ -1,0 +1,70 @@
+"""What another broker has stored, and what its configuration says, is never replaced in silence."""
+
+import brokers
+import foreign_metadata
+import pytest
+from clusters import wait_until
+from commands import ottla, rows
+from confluent_kafka import Producer
+from foreign_metadata import BROKER, GROUP, TOPIC, option
+
+
+@pytest.fixture
+def node(keep, tmp_path):
+    node = keep(brokers.Ottla(tmp_path / "node", {"log.retention.check.interval.ms": 50})).start()
+    ottla(node, "topic", "create", "t")
+    return node
+
+
+def restart_with(node, *records):
+    node.kill()
+    foreign_metadata.append(node.data, *records)
+    node.start()
+
+
+def described(node, *resource):
+    return {row["name"]: row["value"] for row in rows(node, "config", "get", *resource)}
+
+
+def write_old_record(node, topic):
+    producer = Producer({"bootstrap.servers": node.address, "log_level": 0})
+    errors = []
+    producer.produce(topic, b"old", b"key", 0, timestamp=1, on_delivery=lambda error, _: errors.append(error))
+    producer.flush(60)
+    assert errors == [None]
+
+
+@pytest.mark.parametrize(
+    "records",
+    [
+        [option(TOPIC, "t", "segment.bytes", "1000000"), option(TOPIC, "t", "retention.ms", "-1")],
+        [option(TOPIC, "t", "cleanup.policy", "archive")],
+        [option(BROKER, "", "log.retention.ms", "-2")],
+        [option(BROKER, "1", "log.segment.bytes", "14"), option(BROKER, "", "log.cleanup.policy", "compact")],
+    ],
+    ids=["beside", "policy", "cluster", "broker"],
+)
+def test_an_invalid_option_deletes_no_record(node, records):
+    restart_with(node, *records)
+    ottla(node, "topic", "create", "control", "-c", "retention.ms=1000", "-c", "cleanup.policy=delete")
+    write_old_record(node, "t")
+
+    # After two deletions, one whole round of retention has seen the record.
+    for _ in range(2):
+        write_old_record(node, "control")
+        wait_until(lambda: not ottla(node, "consume", "control", "-e", code=None).stdout)
+    assert ottla(node, "consume", "t", "-e").stdout == "old\n"
+
+
+def test_the_values_in_force_are_described(node):
+    node.settings["leader.replication.throttled.rate"] = "fast"
+    restart_with(
+        node,
+        option(TOPIC, "t", "segment.bytes", "1000000"),
+        option(BROKER, "", "log.retention.ms", "-2"),
+        option(GROUP, "g", "share.isolation.level", "serializable"),
+    )
+
+    assert described(node, "--topic", "t") == {"segment.bytes": "1048576"}
+    assert described(node, "--all-brokers")["log.retention.ms"] == "-1"
+    assert described(node, "--group", "g") == {"share.isolation.level": "read_committed"}
