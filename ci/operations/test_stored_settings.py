@@ -68,3 +68,12 @@ def test_the_values_in_force_are_described(node):
     assert described(node, "--topic", "t") == {"segment.bytes": "1048576"}
     assert described(node, "--all-brokers")["log.retention.ms"] == "-1"
     assert described(node, "--group", "g") == {"share.isolation.level": "read_committed"}
+
+
+def test_a_stored_conflict_blocks_no_other_change(node):
+    lags = {"min.compaction.lag.ms": "9", "max.compaction.lag.ms": "5"}
+    restart_with(node, *(option(TOPIC, "t", name, value) for name, value in lags.items()))
+
+    ottla(node, "config", "set", "--topic", "t", "retention.ms=-1")
+    assert "conflict" in ottla(node, "config", "set", "--topic", "t", "max.compaction.lag.ms=6", code=None).stderr
+    ottla(node, "config", "set", "--topic", "t", "max.compaction.lag.ms=9")

@@ -13,6 +13,7 @@ use super::layers::Layers;
 use super::option::{InvalidValue, Kind, Opt, Problem, find};
 use super::per_listener;
 use super::quota::QUOTA_OPTIONS;
+use super::store::check_tiers;
 use super::stored::{
     self, STORED_BY_BROKERS, STORED_BY_CLIENT_METRICS, STORED_BY_GROUPS, STORED_BY_TOPICS,
 };
@@ -159,16 +160,27 @@ pub fn check(
     };
     match owner {
         ResourceType::Topic => {
-            check_compaction_lag(after)?;
+            let before = |name: &str| held.get(name).map(String::as_str);
+            unless_stored(check_compaction_lag(after), || check_compaction_lag(before))?;
+
             let all = held
                 .keys()
                 .chain(changes.keys())
                 .filter_map(|name| Some((name.clone(), after(name)?.to_owned())));
-            super::store::check_tiers(held, &all.cold_collect(), layers).map_err(InvalidConfig)
+            let tiers = check_tiers(held, &all.cold_collect(), layers);
+            unless_stored(tiers, || check_tiers(held, held, layers)).map_err(InvalidConfig)
         }
         ResourceType::Broker => check_connections(changes, after),
         ResourceType::ClientMetrics | ResourceType::Group => Ok(()),
     }
+}
+
+/// A conflict that the stored options have already must not block a change of the others.
+fn unless_stored<E: PartialEq>(
+    after: Result<(), E>,
+    before: impl FnOnce() -> Result<(), E>,
+) -> Result<(), E> {
+    if after.is_err() && after == before() { Ok(()) } else { after }
 }
 
 fn check_option(
