@@ -62,6 +62,19 @@ pub fn exactly(acl: &Acl) -> AclFilter<'_> {
     }
 }
 
+/// As `exactly`, for an ACL that a broker has listed. No filter may have an unknown code, so such a
+/// field selects any.
+pub fn as_listed(acl: &Acl) -> AclFilter<'_> {
+    // `Unknown` is the only value below `Any`.
+    AclFilter {
+        resource_type: acl.resource_type().max(ResourceType::Any),
+        pattern_type: acl.pattern_type().max(PatternType::Any),
+        operation: acl.operation().max(Operation::Any),
+        permission: acl.permission().max(Permission::Any),
+        ..exactly(acl)
+    }
+}
+
 /// The ACLs that one of `filters` selects, by principal and resource.
 pub async fn describe(admin: &Admin, filters: &[AclFilter<'_>]) -> Result<Vec<Acl>, Error> {
     let mut found = Vec::new();

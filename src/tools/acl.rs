@@ -218,7 +218,7 @@ pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failu
                 session
                     .confirm(&format!("Delete {} ACLs? --dry-run shows them.", found.len()), yes)?;
                 // Exactly these, whatever was added since they were listed.
-                let filters = Vec::from_iter(found.iter().map(acls::exactly));
+                let filters = Vec::from_iter(found.iter().map(acls::as_listed));
                 acls::delete(&session.admin, &filters).await.or_fail("ACLs not deleted")?;
             }
             (found, Some(if dry_run { "These ACLs would be deleted:" } else { "Deleted:" }))

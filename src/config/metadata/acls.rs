@@ -38,6 +38,8 @@ struct Indexes {
     prefix_lens: Arc<BTreeMap<(i8, usize), u32>>,
     /// The ACLs that allow to write to topics, by the hash of their principal.
     writers: CowMap<(u64, Uuid), ()>,
+    /// No hash finds what these ACLs may cover, so each check reads them all. No request makes one.
+    unreadable: CowMap<Uuid, Arc<Acl>>,
     digest: u64,
 }
 
@@ -81,7 +83,11 @@ impl Subject {
     }
 
     fn is_covered_by(&self, acl: &Acl) -> bool {
-        (acl.principal() == EVERYBODY || self.is(acl.principal())) && acl.covers_host(self.host)
+        self.is_named_by(acl) && acl.covers_host(self.host)
+    }
+
+    fn is_named_by(&self, acl: &Acl) -> bool {
+        acl.principal() == EVERYBODY || self.is(acl.principal())
     }
 }
 
@@ -97,6 +103,10 @@ impl Acls {
     /// In the order of their ids.
     pub fn iter(&self) -> impl Iterator<Item = (Uuid, &Acl)> {
         self.0.by_id.iter().map(|(id, acl)| (*id, &**acl))
+    }
+
+    pub(super) fn unreadable(&self) -> impl Iterator<Item = &Acl> {
+        self.0.unreadable.values().map(|acl| &**acl)
     }
 
     pub fn get(&self, id: Uuid) -> Option<&Acl> {
@@ -119,6 +129,9 @@ impl Acls {
         if allows_writing(&acl) {
             indexes.writers.insert((Hash::of(acl.principal()).0, id), ());
         }
+        if !acl.is_readable() {
+            indexes.unreadable.insert(id, acl.clone());
+        }
         indexes.by_rule.insert(rule_key(&acl), acl.clone());
         indexes.by_id.insert(id, acl);
     }
@@ -130,6 +143,7 @@ impl Acls {
         indexes.writers.remove(&(Hash::of(acl.principal()).0, id));
         let indexed = indexes.by_rule.remove(rule_key(&acl), |held| Arc::ptr_eq(held, &acl));
         assert!(indexed.is_some(), "every ACL is in the index");
+        indexes.unreadable.remove(&id);
         indexes.by_id.remove(&id);
     }
 
@@ -141,6 +155,16 @@ impl Acls {
         (kind, name): (ResourceType, &str),
     ) -> Finding<'_> {
         let mut finding = Finding::NoAcls;
+        for acl in self.unreadable() {
+            if acl.resource_type() != kind || !acl.may_cover_name(name) {
+                continue;
+            }
+            if subject.is_named_by(acl) && acl.may_deny(operation, subject.host) {
+                return Finding::Denied(acl);
+            }
+            finding = Finding::NoMatch;
+        }
+
         for pattern in self.patterns_of(kind, name) {
             if finding == Finding::NoAcls {
                 finding = Finding::NoMatch;
@@ -259,6 +283,7 @@ pub fn record(id: Uuid, acl: &Acl) -> AccessControlEntryRecord {
 
 fn allows_writing(acl: &Acl) -> bool {
     acl.permission() == Permission::Allow
+        && acl.is_readable()
         && acl.resource_type() == ResourceType::Topic
         && acl.covers_operation(Operation::Write)
 }

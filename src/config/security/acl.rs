@@ -202,6 +202,36 @@ impl Acl {
         &self.text[self.principal_end as usize..]
     }
 
+    /// Whether each field has a meaning here. Another broker may have stored other codes.
+    #[doc(hidden)]
+    pub fn is_readable(&self) -> bool {
+        ResourceType::ALL.contains(&self.resource_type())
+            && Permission::ALL.contains(&self.permission())
+            && Operation::ALL.contains(&self.operation())
+            && self.has_known_pattern()
+            && !self.has_malformed_range()
+    }
+
+    /// As `covers_name`, but an unknown pattern covers all names.
+    pub(crate) fn may_cover_name(&self, name: &str) -> bool {
+        !self.has_known_pattern() || self.covers_name(name)
+    }
+
+    /// Whether this ACL denies the operation, if each unreadable field has its widest meaning.
+    pub(crate) fn may_deny(&self, operation: Operation, address: IpAddr) -> bool {
+        self.permission() != Permission::Allow
+            && (!Operation::ALL.contains(&self.operation()) || self.covers_operation(operation))
+            && (self.has_malformed_range() || self.covers_host(address))
+    }
+
+    fn has_known_pattern(&self) -> bool {
+        matches!(self.pattern_type(), PatternType::Literal | PatternType::Prefixed)
+    }
+
+    fn has_malformed_range(&self) -> bool {
+        self.host().contains('/') && AddressRange::parse(self.host()).is_none()
+    }
+
     pub fn covers_name(&self, name: &str) -> bool {
         match self.pattern_type() {
             PatternType::Literal => self.name() == name || self.name() == WILDCARD,
@@ -220,7 +250,12 @@ impl Acl {
 
     /// Addresses are compared, not their spellings. Names are never resolved.
     pub fn covers_host(&self, address: IpAddr) -> bool {
-        let host = self.host();
+        // Java writes a link-local address with its zone, which is unknown here. So a denial holds
+        // in all zones, and a permission in none.
+        let host = match self.host().split_once('%') {
+            Some((bare, _)) if bare.contains(':') && self.permission() != Permission::Allow => bare,
+            _ => self.host(),
+        };
         host == WILDCARD || AddressRange::parse(host).is_some_and(|range| range.contains(address))
     }
 }
@@ -329,6 +364,7 @@ mod tests {
             ("::ffff:10.0.0.0/104", "10.1.1.1", true),
             ("2001:db8::/32", "2001:db8:ffff::1", true),
             ("2001:db8::/32", "2001:db9::", false),
+            ("fe80:0:0:0:0:0:0:1%2", "fe80::1", true),
             ("localhost", "127.0.0.1", false),
         ] {
             let cluster = (ResourceType::Cluster, PatternType::Literal, CLUSTER_NAME);

@@ -104,3 +104,35 @@ fn a_topic_is_writable_unless_a_denial_covers_the_whole_pattern() {
         assert_eq!(acls.find_writable_topic(&subject("b", 1)), None);
     }
 }
+
+#[test]
+fn an_unreadable_acl_never_widens_access() {
+    let topic = (ResourceType::Topic, "t");
+    let pattern = (ResourceType::Topic, PatternType::Literal, "t");
+    let allowing = Acl::new((Permission::Allow, Operation::Read), pattern, (EVERYBODY, WILDCARD));
+    let denial = AclCodes { permission: Permission::Deny.code(), ..allowing.codes() };
+
+    for (codes, name, host) in [
+        (AclCodes { pattern_type: 9, ..denial }, "[s-u]", WILDCARD),
+        (AclCodes { operation: 99, ..denial }, "t", WILDCARD),
+        (AclCodes { permission: 9, ..denial }, "t", WILDCARD),
+        (denial, "t", "010.0.0.0/8"),
+    ] {
+        let unreadable = Acl::from_codes(codes, name, ("User:a", host));
+        let mut acls = Acls::default();
+        acls.insert(Uuid([1; 16]), unreadable.clone());
+        assert_eq!(acls.find(&subject("b", 1), Operation::Read, topic), Finding::NoMatch);
+
+        acls.insert(Uuid([2; 16]), allowing.clone());
+        assert_eq!(
+            acls.find(&subject("a", 1), Operation::Read, topic),
+            Finding::Denied(&unreadable)
+        );
+
+        acls.remove(Uuid([1; 16]));
+        assert_eq!(
+            acls.find(&subject("a", 1), Operation::Read, topic),
+            Finding::Allowed(&allowing)
+        );
+    }
+}
