@@ -15,6 +15,7 @@ from pathlib import Path
 
 import batches
 import brokers
+import foreign_metadata
 import pki
 import pytest
 from clusters import Cluster, ask, leaders, partitions, wait_until
@@ -494,4 +495,13 @@ def test_a_certificate_is_replaced_without_a_restart(keep, tmp_path):
 
     reported(node, "certificate_expiring").says("Replace the keystore file")
     shutil.move(pki.make(tmp_path, "CN=node", days=(-1, 300)).pem, keystore)
+    passes(node)
+
+
+def test_an_invalid_stored_option_is_corrected(node):
+    ottla(node.start(), "topic", "create", "t")
+    node.kill()
+    foreign_metadata.append(node.data, foreign_metadata.option(foreign_metadata.TOPIC, "t", "segment.bytes", "14"))
+
+    reported(node.start(), "invalid_setting").run("config set")
     passes(node)

@@ -1,10 +1,12 @@
 """What another broker has stored, and what its configuration says, is never replaced in silence."""
 
+import shlex
+
 import brokers
 import foreign_metadata
 import pytest
 from clusters import wait_until
-from commands import ottla, rows
+from commands import ottla, ottla_json, rows
 from confluent_kafka import Producer
 from foreign_metadata import BROKER, GROUP, TOPIC, option
 
@@ -77,3 +79,34 @@ def test_a_stored_conflict_blocks_no_other_change(node):
     ottla(node, "config", "set", "--topic", "t", "retention.ms=-1")
     assert "conflict" in ottla(node, "config", "set", "--topic", "t", "max.compaction.lag.ms=6", code=None).stderr
     ottla(node, "config", "set", "--topic", "t", "max.compaction.lag.ms=9")
+
+
+def test_storage_info_and_health_name_invalid_settings_until_they_are_corrected(node):
+    node.settings["authorizer.class.name"] = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
+    node.settings["super.users"] = "User:ANONYMOUS"
+    node.settings["metadata.log.max.record.bytes.between.snapshots"] = 1
+    records = [
+        option(TOPIC, "t", "segment.bytes", "1000000"),
+        option(TOPIC, "t", "cleanup.policy", "archive"),
+        option(BROKER, "", "log.retention.ms", "-2"),
+        option(BROKER, "1", "listener.name.a.plain.sasl.jaas.config", "s3cret"),
+        option(GROUP, "it's ours", "consumer.session.timeout.ms", "long"),
+        foreign_metadata.connection_quota("gateway", 5),
+        foreign_metadata.denial("User:eve", "t.*", pattern_type=9),
+    ]
+    restart_with(node, *records)
+    ottla(node, "config", "set", "--topic", "t", "retention.ms=-1")
+    wait_until(lambda: any(b"archive" in file.read_bytes() for file in node.data.glob("*/*.checkpoint")))
+
+    (problem,) = ottla_json(node, "cluster", "health", code=None)["problems"]
+    assert (problem["problem"], problem["count"]) == ("invalid_setting", len(records))
+    info = ottla(None, "storage", "info", "--data-dir", node.data, code=1).stderr
+    for said in (info, node.log.read_text()):
+        assert "segment.bytes=1000000 of topic t" in said
+        assert "s3cret" not in said
+
+    for line in info.splitlines():
+        command = shlex.split(line.partition("To correct it: ottla ")[2])
+        ottla(node, *command, *(["--yes"] if command[0] == "acl" else []))
+    wait_until(lambda: ottla_json(node, "cluster", "health", code=None)["ok"])
+    assert not ottla(None, "storage", "info", "--data-dir", node.data).stderr

@@ -9,6 +9,7 @@ use super::failure::Failure;
 use super::table::Printer;
 
 mod dump;
+pub mod metadata;
 mod schemas;
 mod segment;
 mod verify;

@@ -9,8 +9,8 @@ use std::{fs, io};
 use super::serve::node_failure;
 use clap::{Args, Subcommand};
 use ottla_base::env::erased::DynEnv;
-use ottla_base::types::Uuid;
 use ottla_base::types::cold::ColdSort;
+use ottla_base::types::{NodeId, Uuid};
 use ottla_config::config::builder::{StartupConfig, StartupConfigError};
 use ottla_config::config::quorum::initial_controllers;
 use ottla_config::security::sasl::scram_argument;
@@ -20,9 +20,11 @@ use ottla_protocol::messages::MetadataRecord;
 use ottla_server::server::format::{self, FirstVoters};
 use ottla_server::server::recover_quorum::{RecoverError, recover_quorum};
 use ottla_storage::directory::meta_properties::{self, MetaProperties};
+use ottla_storage::directory::name::METADATA_LOG;
 use ottla_storage::directory::startup;
 
 use super::failure::Failure;
+use super::log::metadata::read_image;
 use super::owner::OwnerCheck;
 use super::table::Printer;
 use super::{load, output, serve};
@@ -319,7 +321,38 @@ fn info(start: &StartupConfig, json: bool) -> Result<(), Failure> {
         let pairs: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
         output.text(&format!("Found metadata: {{{}}}\n", pairs.join(", ")))?;
     }
+
+    problems.extend(check_settings(start));
     if problems.is_empty() { Ok(()) } else { Err(Failure::Problems(problems)) }
+}
+
+/// Prints the warnings about the node's settings, and returns a line for each invalid one.
+fn check_settings(start: &StartupConfig) -> Vec<String> {
+    let directory = Path::new(start.config.metadata_dir()).join(METADATA_LOG);
+    let image = match read_image(&directory) {
+        Ok(image) => image,
+        // The node has never run.
+        Err(_) if matches!(directory.try_exists(), Ok(false)) => return Vec::new(),
+        Err(error) => {
+            let directory = directory.display();
+            output::warn(&format!("the settings in {directory} are not checked: {error}"));
+            return Vec::new();
+        }
+    };
+
+    for (resource, options) in image.configs.iter() {
+        for name in options.keys() {
+            if let Some(why) = resource.owner().and_then(|owner| owner.unsupported_reason(name)) {
+                output::warn(&format!("{name} of {resource} has no effect: {why}"));
+            }
+        }
+    }
+
+    let node = NodeId(start.config.node_id);
+    let invalid = image.invalid_settings(node).into_iter();
+    invalid
+        .map(|setting| format!("{}. To correct it: {}", setting.detail, setting.command))
+        .collect()
 }
 
 /// `None`: the directory is not formatted.

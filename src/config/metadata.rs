@@ -15,6 +15,7 @@ pub mod handle;
 pub mod image;
 pub mod image_writer;
 mod in_force;
+pub mod invalid;
 pub mod map;
 pub mod quotas;
 pub mod record;

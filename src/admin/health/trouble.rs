@@ -35,6 +35,7 @@ pub enum Kind {
     CoordinatorMemory,
     TransactionBlocked,
     CompactionFailing,
+    InvalidSetting,
     CertificateExpiring,
     /// A kind that only a later release knows.
     #[serde(other)]
@@ -93,7 +94,7 @@ pub struct Replication {
 }
 
 impl Kind {
-    /// What a `Report` can have.
+    /// The trouble that a broker has of its own, and shows in its metrics.
     pub const OF_BROKERS: [Kind; 11] = [
         Kind::DiskOffline,
         Kind::DiskFull,
@@ -202,6 +203,9 @@ impl Kind {
             Kind::CompactionFailing => {
                 "The broker's log names the cause. `ottla log verify DIR` finds damaged segments: \
                  stop the broker, put them back, and start it."
+            }
+            Kind::InvalidSetting => {
+                "Correct it with `ottla config set`, `ottla quota delete` or `ottla acl delete`."
             }
             Kind::CertificateExpiring => {
                 "Replace the keystore file. The broker loads it without a restart."

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use crate::admin::health::is_under_replicated;
 use crate::admin::health::stop::MIN_ISR;
-use crate::admin::health::trouble::{HiddenFaults, REPORT_KEY, Replication, Report};
+use crate::admin::health::trouble::{HiddenFaults, Kind, REPORT_KEY, Replication, Report, Trouble};
+use crate::admin::words::examples;
 use crate::api::RequestContext;
 use crate::broker::{Broker, trouble};
 use crate::metadata::authorizer::Access;
@@ -24,6 +25,7 @@ pub(super) async fn serve(ctx: &RequestContext, access: Access) -> DescribeConfi
         Ok(()) => {
             let mut report = trouble::report(&ctx.broker).await;
             report.metadata_end = Some(ctx.broker.image().provenance.end.0);
+            report.troubles.extend(invalid_settings(ctx));
             add_hidden(ctx, &access, &mut report);
             add_unlisted_controllers(&ctx.broker, &mut report);
             if !access.allows_cluster(Operation::DescribeConfigs) {
@@ -40,6 +42,18 @@ pub(super) async fn serve(ctx: &RequestContext, access: Access) -> DescribeConfi
         Err(code) => result.error_code = code.code(),
     }
     DescribeConfigsResponse { results: vec![result], ..DescribeConfigsResponse::default() }
+}
+
+fn invalid_settings(ctx: &RequestContext) -> Option<Trouble> {
+    let invalid = ctx.broker.image().invalid_settings(ctx.broker.node());
+    let detail = examples(invalid.iter().map(|setting| setting.detail.clone()));
+    let commands = examples(invalid.iter().map(|setting| format!("`{}`", setting.command)));
+
+    (!invalid.is_empty()).then(|| Trouble {
+        count: invalid.len(),
+        remedy: format!("Store what you mean, or run {commands}"),
+        ..Trouble::new(Kind::InvalidSetting, detail)
+    })
 }
 
 /// So a user without a right to all topics can still be sure that the cluster is healthy, and that
@@ -104,10 +118,11 @@ fn add_unlisted_controllers(broker: &Broker, report: &mut Report) {
     }
 }
 
-/// They name URLs and listeners.
+/// Details and remedies name URLs, listeners and the values of options.
 fn hide_details(report: &mut Report) {
     for trouble in &mut report.troubles {
-        trouble.detail = format!("{} {HIDDEN}", trouble.kind.name());
+        let detail = format!("{} {HIDDEN}", trouble.kind.name());
+        *trouble = Trouble { count: trouble.count, ..Trouble::new(trouble.kind, detail) };
     }
     if !std::mem::take(&mut report.needed_stores).is_empty() {
         report.needed_stores.insert(HIDDEN.to_owned());

@@ -1,4 +1,5 @@
 //! Warns of options that are set and that this broker does not support: once for each option.
+//! Also warns at the start of stored settings that an operator should change.
 
 use std::collections::BTreeSet;
 
@@ -7,6 +8,7 @@ use ottla_base::warn;
 use crate::config::alter::ResourceType;
 use crate::metadata::delta::MetadataDelta;
 use crate::metadata::image::MetadataImage;
+use crate::types::NodeId;
 
 #[derive(Default)]
 pub(super) struct UnsupportedConfigWarnings {
@@ -28,5 +30,19 @@ impl UnsupportedConfigWarnings {
                 warn!(option = name, why, "an option is set that has no effect here");
             }
         }
+    }
+}
+
+pub(super) fn warn_at_start(image: &MetadataImage, node: NodeId) {
+    const LINES_MAX: usize = 100;
+
+    let invalid = image.invalid_settings(node);
+    for setting in invalid.iter().take(LINES_MAX) {
+        warn!(
+            problem = setting.detail,
+            remedy = setting.command,
+            total = invalid.len(),
+            "a stored setting is invalid"
+        );
     }
 }

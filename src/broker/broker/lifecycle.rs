@@ -10,7 +10,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::Notify;
 
 use crate::broker::client_throttle::ClientThrottle;
-use crate::broker::config_warnings::UnsupportedConfigWarnings;
+use crate::broker::config_warnings::{self, UnsupportedConfigWarnings};
 use crate::broker::fetch_sessions::cache::FetchSessionCache;
 use crate::broker::reload::apply_broker_config;
 use crate::broker::telemetry::Telemetry;
@@ -242,6 +242,7 @@ impl Broker {
                 self.tls.follow(&self.cluster.env, &self.settings().layers, &[]).await;
             }
             if std::mem::take(&mut first) {
+                config_warnings::warn_at_start(&image, self.cluster.node);
                 self.storage.quarantine_stray_logs(std::mem::take(&mut places), &image).await;
             }
             self.storage.warn_of_unopened(&mut warning);

@@ -95,7 +95,7 @@ fn below(path: &Path) -> io::Result<Vec<Log>> {
     entries.iter().filter(is_live).map(|it| Ok(of(it, self::entries(it)?))).collect()
 }
 
-fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
+pub fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths =
         fs::read_dir(directory)?.map(|it| Ok(it?.path())).collect::<io::Result<Vec<_>>>()?;
     paths.cold_sort();

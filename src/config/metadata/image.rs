@@ -3,6 +3,7 @@
 //! Everything iterates in a fixed order. It holds all that a snapshot must contain.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -147,9 +148,27 @@ impl ConfigResource {
         id.flatten().map(NodeId)
     }
 
+    /// False for the options of another node.
+    pub fn concerns(&self, node: NodeId) -> bool {
+        self.broker_id().is_none_or(|id| id == node)
+    }
+
     /// The default of all brokers: the empty name.
     pub fn all_brokers() -> ConfigResource {
         ConfigResource::new(ConfigResource::BROKER, "")
+    }
+}
+
+impl fmt::Display for ConfigResource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = &self.name;
+        match self.kind {
+            ConfigResource::TOPIC => write!(f, "topic {name}"),
+            ConfigResource::BROKER if name.is_empty() => f.write_str("all brokers"),
+            ConfigResource::BROKER => write!(f, "broker {name}"),
+            ConfigResource::GROUP => write!(f, "group {name}"),
+            _ => write!(f, "subscription {name}"),
+        }
     }
 }
 
