@@ -110,3 +110,22 @@ def test_storage_info_and_health_name_invalid_settings_until_they_are_corrected(
         ottla(node, *command, *(["--yes"] if command[0] == "acl" else []))
     wait_until(lambda: ottla_json(node, "cluster", "health", code=None)["ok"])
     assert not ottla(None, "storage", "info", "--data-dir", node.data).stderr
+
+
+def test_weakened_durability_is_said_wherever_it_is_set(node):
+    assert "weakens" not in node.log.read_text()
+    ottla(node, "config", "set", "--topic", "t", "flush.messages=2")
+    ottla(node, "config", "set", "--all-brokers", "unclean.leader.election.enable=true")
+    node.stop()
+    node.settings["log.flush.interval.messages"] = 10000
+    node.start()
+
+    info = ottla(None, "storage", "info", "--data-dir", node.data, "-D", "log.flush.interval.messages=10000")
+    for setting in (
+        "log.flush.interval.messages=10000 (set by the command line)",
+        "flush.messages (set for topic t)",
+        "unclean.leader.election.enable (set for all brokers)",
+    ):
+        line = f"{setting} weakens durability"
+        assert line in info.stderr
+        wait_until(lambda line=line: line in node.log.read_text())

@@ -12,6 +12,7 @@ use ottla_base::env::erased::DynEnv;
 use ottla_base::types::cold::ColdSort;
 use ottla_base::types::{NodeId, Uuid};
 use ottla_config::config::builder::{StartupConfig, StartupConfigError};
+use ottla_config::config::durability;
 use ottla_config::config::quorum::initial_controllers;
 use ottla_config::security::sasl::scram_argument;
 use ottla_controller::controller::bootstrap;
@@ -328,6 +329,8 @@ fn info(start: &StartupConfig, json: bool) -> Result<(), Failure> {
 
 /// Prints the warnings about the node's settings, and returns a line for each invalid one.
 fn check_settings(start: &StartupConfig) -> Vec<String> {
+    durability::warnings(&start.layers).iter().for_each(|line| output::warn(line));
+
     let directory = Path::new(start.config.metadata_dir()).join(METADATA_LOG);
     let image = match read_image(&directory) {
         Ok(image) => image,
@@ -349,6 +352,8 @@ fn check_settings(start: &StartupConfig) -> Vec<String> {
     }
 
     let node = NodeId(start.config.node_id);
+    image.durability_warnings(node).iter().for_each(|line| output::warn(line));
+
     let invalid = image.invalid_settings(node).into_iter();
     invalid
         .map(|setting| format!("{}. To correct it: {}", setting.detail, setting.command))

@@ -16,6 +16,8 @@ pub mod cordon;
 pub mod describe;
 pub mod docs;
 mod doubt;
+#[doc(hidden)]
+pub mod durability;
 pub mod encoding;
 pub mod environment;
 mod exposure;

@@ -10,6 +10,7 @@ pub mod authorizer;
 pub mod backup_options;
 pub mod credentials;
 pub mod delta;
+mod durability;
 pub mod events;
 pub mod handle;
 pub mod image;

@@ -45,4 +45,8 @@ pub(super) fn warn_at_start(image: &MetadataImage, node: NodeId) {
             "a stored setting is invalid"
         );
     }
+
+    for line in image.durability_warnings(node) {
+        warn!("{line}");
+    }
 }

@@ -467,6 +467,7 @@ fn start(
                 .to_owned(),
         );
     }
+    warnings.extend(super::durability::warnings(&layers));
     if config.max_connections == 0 {
         warnings.push("max.connections is 0: no client can connect".to_owned());
     }
