@@ -129,3 +129,20 @@ def test_weakened_durability_is_said_wherever_it_is_set(node):
         line = f"{setting} weakens durability"
         assert line in info.stderr
         wait_until(lambda line=line: line in node.log.read_text())
+
+
+@pytest.mark.parametrize("sign", ["-Dbroker.id=2", "-Doffsets.topic.replication.factor=3", "--cluster-id=old"])
+def test_one_of_several_brokers_of_a_zookeeper_begins_no_cluster(tmp_path, sign):
+    data = tmp_path / "data"
+    flags = ["--listen", "127.0.0.1:0", "--data-dir", data, "-Dzookeeper.connect=localhost:2181"]
+
+    assert "ZooKeeper" in ottla(None, "serve", *flags, sign, code=78).stderr
+    assert not data.exists()
+
+
+@pytest.mark.parametrize(("name", "value"), [("zookeeper.connect", "localhost:2181"), ("min.insync.replicas", 2)])
+def test_a_node_that_may_be_meant_to_have_peers_starts_and_health_warns(keep, tmp_path, name, value):
+    node = keep(brokers.Ottla(tmp_path / "node", {name: value})).start()
+
+    (warning,) = ottla_json(node, "cluster", "health")["warnings"]
+    assert name in warning

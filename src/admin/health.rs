@@ -27,7 +27,7 @@ pub struct Health {
     pub partitions: Vec<Partition>,
     /// The worst first.
     pub troubles: Vec<Trouble>,
-    /// What was not checked, and why.
+    /// What was not checked, and what may be a mistake.
     pub warnings: Vec<String>,
     /// The stores of a backup that is not copied yet.
     pub needed_stores: BTreeSet<String>,
@@ -237,6 +237,9 @@ impl Health {
             let troubles = match report {
                 Ok(Some(report)) => {
                     self.needed_stores.extend(report.needed_stores);
+                    let warnings = report.warnings.iter();
+                    self.warnings
+                        .extend(warnings.map(|line| format!("warning: broker {node}: {line}")));
                     report.troubles
                 }
                 Ok(None) => {

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use ottla_config::config::builder::{ConfigBuilder, ExpectedCluster, StartupConfig};
 use ottla_config::config::environment::CLUSTER_ID_VARIABLES;
 use ottla_config::config::layers::Origin;
+use ottla_config::config::second_cluster;
 use ottla_storage::directory::{meta_properties, startup};
 
 use super::config_file::{lookup, read};
@@ -79,12 +80,14 @@ pub fn load(arguments: &Arguments) -> Result<StartupConfig, Failure> {
     let image_dirs = IMAGE_DIRS.iter().filter(|(name, _)| variable(name).is_some());
     doubts.extend(data_elsewhere(&start, image_dirs.map(|(_, dir)| Path::new(dir))));
     doubts.extend(data_in_own_image(&start));
-    check_doubts(&mut start, doubts)?;
     start.shutdown_grace = arguments.shutdown_grace.unwrap_or(start.shutdown_grace);
     // `docker run --env-file` keeps the quotes that a shell removes.
     let of_image = CLUSTER_ID_VARIABLES.into_iter().find_map(variable);
     let of_image = of_image.map(|id| id.trim_matches(['"', '\'']).to_owned());
     start.cluster = cluster_id(arguments.cluster_id.clone(), of_image)?;
+
+    doubts.extend(second_cluster::doubt(&start));
+    check_doubts(&mut start, doubts)?;
     Ok(start)
 }
 

@@ -40,6 +40,8 @@ pub mod safeguards;
 pub mod sasl;
 #[doc(hidden)]
 pub mod schemas;
+#[doc(hidden)]
+pub mod second_cluster;
 mod security;
 pub mod settings;
 #[doc(hidden)]

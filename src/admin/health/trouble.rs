@@ -63,6 +63,8 @@ pub struct Report {
     pub full_directories: BTreeSet<String>,
     /// No trouble: the stores of a backup that is not copied yet.
     pub needed_stores: BTreeSet<String>,
+    /// No trouble: what may be a mistake in the configuration of the broker.
+    pub warnings: Vec<String>,
     /// The user may not describe some topics.
     pub hides_topics: bool,
     /// The partitions of those topics on this broker: how many there are of each kind. `None` from an earlier release.

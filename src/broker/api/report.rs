@@ -8,6 +8,7 @@ use crate::admin::health::trouble::{HiddenFaults, Kind, REPORT_KEY, Replication,
 use crate::admin::words::examples;
 use crate::api::RequestContext;
 use crate::broker::{Broker, trouble};
+use crate::config::second_cluster;
 use crate::metadata::authorizer::Access;
 use crate::protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsResponse, DescribeConfigsResult,
@@ -26,6 +27,10 @@ pub(super) async fn serve(ctx: &RequestContext, access: Access) -> DescribeConfi
             let mut report = trouble::report(&ctx.broker).await;
             report.metadata_end = Some(ctx.broker.image().provenance.end.0);
             report.troubles.extend(invalid_settings(ctx));
+            if ctx.broker.image().brokers.len() == 1 {
+                let settings = ctx.broker.settings();
+                report.warnings.extend(second_cluster::warning(&settings.config, &settings.layers));
+            }
             add_hidden(ctx, &access, &mut report);
             add_unlisted_controllers(&ctx.broker, &mut report);
             if !access.allows_cluster(Operation::DescribeConfigs) {

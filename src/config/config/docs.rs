@@ -85,6 +85,11 @@ these ends the start with exit code 78. Otherwise it is a warning.
 - No key of the file is known, or most are unknown and `log.dirs` is not set. With both, it is always an error.
 - The file sets nothing, and `log.dirs` is not set.
 - `log.dirs` is not set, and the data directory of the image whose variables are set holds a cluster.
+- `zookeeper.connect` is set, no controllers are named, and other brokers are plainly meant: the node's id, a
+  replication factor or a minimum ISR is above 1, or a cluster id is given.
+
+Any other node that names a ZooKeeper and no controllers starts as a cluster of its own, and `ottla cluster health`
+warns of that. It also warns of a single node whose configuration asks for several replicas.
 
 A single node starts, with a warning, even if the options about other nodes contradict the rest: for example
 Kafka's `server.properties` together with `--listen` or `--node-id`.
