@@ -20,7 +20,7 @@
 //!    systemd.
 //! 3. `dev` runs a cluster of such processes.
 //! 4. `storage`, `log`, `security`, `backup` and `restore` work on directories and object stores.
-//!    `owner` checks whose directories they are.
+//!    `owner` checks whose directories they are, and `volumes` that none is passed over.
 //! 5. `tests` runs the commands, also those of `tools`, against a node in the same process.
 
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
@@ -62,6 +62,7 @@ mod storage;
 mod supervision;
 #[cfg(test)]
 mod tests;
+mod volumes;
 
 /// What the log targets of this crate begin with.
 const LOG_ROOT: &str = "ottla::cli";

@@ -14,6 +14,7 @@ use ottla_storage::directory::{meta_properties, startup};
 use super::config_file::{lookup, read};
 use super::failure::Failure;
 use super::serve::Arguments;
+use super::volumes;
 
 const CLUSTER_ID_BYTES_MAX: usize = 200;
 const OWN_IMAGE_DIR: &str = "OTTLA_IMAGE_LOG_DIRS";
@@ -78,7 +79,14 @@ pub fn load(arguments: &Arguments) -> Result<StartupConfig, Failure> {
     let mut doubts = settings.doubts();
     let mut start = settings.build(&super::machine::name(), arguments.strict_config)?;
     let image_dirs = IMAGE_DIRS.iter().filter(|(name, _)| variable(name).is_some());
-    doubts.extend(data_elsewhere(&start, image_dirs.map(|(_, dir)| Path::new(dir))));
+    let elsewhere = data_elsewhere(&start, image_dirs.map(|(_, dir)| Path::new(dir)));
+    let passed_over = elsewhere.or_else(|| unused_volume(&start));
+    if names_log_dirs(&start) {
+        // The other image would have passed over the volume, too.
+        start.warnings.extend(passed_over);
+    } else {
+        doubts.extend(passed_over);
+    }
     doubts.extend(data_in_own_image(&start));
     start.shutdown_grace = arguments.shutdown_grace.unwrap_or(start.shutdown_grace);
     // `docker run --env-file` keeps the quotes that a shell removes.
@@ -109,13 +117,34 @@ fn data_elsewhere<'a>(
     start: &StartupConfig,
     mut others: impl Iterator<Item = &'a Path>,
 ) -> Option<String> {
-    let of_image = Origin::Environment { variable: OWN_IMAGE_DIR.to_owned() };
-    let mut settings =
-        ["log.dirs", "log.dir"].into_iter().filter_map(|name| start.layers.startup(name));
-    let is_set = settings.any(|setting| setting.origin != of_image);
+    let is_set = names_log_dirs(start);
     let has_data = |dir: &&Path| !is_set && dir.join(meta_properties::FILE_NAME).exists();
     let dir = others.find(has_data)?.display();
     Some(format!("log.dirs is not set, and {dir} holds a cluster: set log.dirs={dir} to open it"))
+}
+
+/// Whether the user has said where the data is. The default of the image does not count.
+fn names_log_dirs(start: &StartupConfig) -> bool {
+    let of_image = Origin::Environment { variable: OWN_IMAGE_DIR.to_owned() };
+    let mut settings =
+        ["log.dirs", "log.dir"].into_iter().filter_map(|name| start.layers.startup(name));
+    settings.any(|setting| setting.origin != of_image)
+}
+
+/// A line about a volume of our image's container that would get no records.
+fn unused_volume(start: &StartupConfig) -> Option<String> {
+    let own = PathBuf::from(variable(OWN_IMAGE_DIR)?);
+    let paths = startup::paths(&start.config);
+    let misses_own = paths.iter().any(|path| volumes::is_beside(&own, path));
+
+    let volume = volumes::unused(Path::new("/"), &paths).or(misses_own.then_some(own))?;
+    let volume = volume.display();
+    let dirs = start.config.data_dirs().join(",");
+    Some(format!(
+        "the volume {volume} is not used, and the records in {dirs} may be lost with the \
+         container: set log.dirs (KAFKA_LOG_DIRS) to the data directory on the volume, which must \
+         belong to the user 65532"
+    ))
 }
 
 /// A doubt, if the volume of our own image holds a cluster that would not be opened.

@@ -69,7 +69,8 @@ underscore and `___` a dash.
 | Bitnami's `KAFKA_CLIENT_USERS`, `KAFKA_INTER_BROKER_USER`, `KAFKA_CONTROLLER_USER`, and their `_PASSWORD(S)` | accounts of PLAIN, and the SCRAM users of a new cluster; there is no default password |
 | Bitnami's `KAFKA_INITIAL_CONTROLLERS`, `KAFKA_NODE_ID_COMMAND` | not supported: a new node does not start |
 
-The default of `log.dirs` is `./data`, and `/var/lib/ottla` in Ottla's image. For the volume of another image, set it.
+The default of `log.dirs` is `./data`, and `/var/lib/ottla` in Ottla's image. For the volume of another image, set it,
+and give the volume to the user 65532. The node warns if `log.dirs` passes over such a volume.
 
 ## Mistakes
 
@@ -85,6 +86,8 @@ these ends the start with exit code 78. Otherwise it is a warning.
 - No key of the file is known, or most are unknown and `log.dirs` is not set. With both, it is always an error.
 - The file sets nothing, and `log.dirs` is not set.
 - `log.dirs` is not set, and the data directory of the image whose variables are set holds a cluster.
+- `log.dirs` is not set, and Ottla's image has a volume where other images keep their data, such as
+  `/var/lib/kafka/data` or `/bitnami/kafka`.
 - `zookeeper.connect` is set, no controllers are named, and other brokers are plainly meant: the node's id, a
   replication factor or a minimum ISR is above 1, or a cluster id is given.
 
