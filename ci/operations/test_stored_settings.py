@@ -146,3 +146,7 @@ def test_a_node_that_may_be_meant_to_have_peers_starts_and_health_warns(keep, tm
 
     (warning,) = ottla_json(node, "cluster", "health")["warnings"]
     assert name in warning
+
+
+def test_a_broker_describes_its_id_under_the_old_name_too(node):
+    assert described(node, "--broker", 1, "broker.id", "node.id") == {"broker.id": "1", "node.id": "1"}

@@ -107,7 +107,7 @@ fn describe(
         }
         ConfigResource::BROKER => {
             check_broker_name(ctx, name)?;
-            Ok(response_configs(describe_broker(&settings.layers)))
+            Ok(response_configs(with_broker_id(describe_broker(&settings.layers))))
         }
         ConfigResource::CLIENT_METRICS | ConfigResource::GROUP if name.is_empty() => {
             Err((ErrorCode::InvalidRequest, "The name must not be empty".to_owned()))
@@ -125,6 +125,21 @@ fn describe(
             Err((ErrorCode::InvalidRequest, message))
         }
     }
+}
+
+/// Kafka also lists `node.id` under its old name, and tools read that one.
+fn with_broker_id(mut entries: Vec<ConfigEntry>) -> Vec<ConfigEntry> {
+    const NAME: &str = "broker.id";
+
+    let node_id = entries.iter().find(|entry| entry.name == "node.id");
+    let mut alias = node_id.expect("each option is described").clone();
+    alias.name = NAME.to_owned();
+    alias.synonyms.iter_mut().for_each(|synonym| synonym.name = NAME.to_owned());
+
+    if let Err(place) = entries.binary_search_by(|entry| entry.name.as_str().cmp(NAME)) {
+        entries.insert(place, alias);
+    }
+    entries
 }
 
 fn check_broker_name(ctx: &RequestContext, name: &str) -> Result<(), (ErrorCode, String)> {
