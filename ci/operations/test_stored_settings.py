@@ -150,3 +150,9 @@ def test_a_node_that_may_be_meant_to_have_peers_starts_and_health_warns(keep, tm
 
 def test_a_broker_describes_its_id_under_the_old_name_too(node):
     assert described(node, "--broker", 1, "broker.id", "node.id") == {"broker.id": "1", "node.id": "1"}
+
+
+def test_a_share_group_is_described_within_the_bounds_of_the_broker(node):
+    restart_with(node, option(GROUP, "g", "share.delivery.count.limit", "20"))
+
+    assert described(node, "--group", "g") == {"share.delivery.count.limit": "10"}

@@ -14,6 +14,7 @@ use crate::config::alter::ResourceType;
 use crate::config::describe::{
     ConfigEntry, describe_broker, describe_cluster, describe_stored, describe_topic,
 };
+use crate::config::share::DeliveryConfig;
 use crate::controller::topics::check_name;
 use crate::env::Env;
 use crate::metadata::authorizer::{Access, refusal_message};
@@ -116,7 +117,12 @@ fn describe(
             Ok(response_configs(describe_stored(ResourceType::ClientMetrics, &stored())))
         }
         ConfigResource::GROUP => {
-            Ok(response_configs(describe_stored(ResourceType::Group, &stored())))
+            let own = image.config(&ConfigResource::new(ConfigResource::GROUP, name));
+            let mut in_force = stored();
+            for (name, value) in DeliveryConfig::resolve(own, &settings.config).bounded() {
+                in_force.entry(name.to_owned()).and_modify(|text| *text = value.to_string());
+            }
+            Ok(response_configs(describe_stored(ResourceType::Group, &in_force)))
         }
         ConfigResource::BROKER_LOGGER => check_broker_name(ctx, name)
             .map(|()| broker_loggers::describe(ctx.broker.env().loggers())),

@@ -77,6 +77,15 @@ impl DeliveryConfig {
             copies_records: is("errors.deadletterqueue.copy.record.enable", "true"),
         }
     }
+
+    /// The options that the broker's bounds may have changed, with their values.
+    pub fn bounded(&self) -> [(&'static str, i32); 3] {
+        [
+            ("share.delivery.count.limit", self.delivery_limit),
+            ("share.partition.max.record.locks", self.locks_max),
+            ("share.record.lock.duration.ms", self.lock_duration_ms),
+        ]
+    }
 }
 
 impl OffsetReset {
