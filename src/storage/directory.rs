@@ -138,11 +138,6 @@ impl LogDirectory {
             || foreign.contains(&OffsetCheckpoint::Replication);
         // Otherwise the files of an idle directory would never get their checksums.
         outdated.extend(&foreign);
-        // The other program may have made later gaps.
-        if was_foreign && !offsets[&OffsetCheckpoint::GapEnd].is_empty() {
-            offsets.insert(OffsetCheckpoint::GapEnd, Arc::default());
-            outdated.insert(OffsetCheckpoint::GapEnd);
-        }
 
         let mut opened = LogDirectory::new(env, directory, offsets, metadata_offset);
         opened.has_synced_high_watermarks = !foreign.contains(&OffsetCheckpoint::Replication);
@@ -204,7 +199,6 @@ impl LogDirectory {
             log_start: at(OffsetCheckpoint::LogStart),
             high_watermark: at(OffsetCheckpoint::Replication).unwrap_or_default(),
             cleaned_end: at(OffsetCheckpoint::Cleaner),
-            gap_end: at(OffsetCheckpoint::GapEnd),
         })
     }
 
@@ -265,7 +259,6 @@ impl LogDirectory {
             written.set(OffsetCheckpoint::LogStart, &name, offsets.log_start);
             written.set(OffsetCheckpoint::Replication, &name, Some(offsets.high_watermark));
             written.set(OffsetCheckpoint::Cleaner, &name, offsets.cleaned_end);
-            written.set(OffsetCheckpoint::GapEnd, &name, offsets.gap_end);
         }
     }
 
@@ -394,7 +387,6 @@ mod tests {
             log_start: Some(Offset(offset)),
             high_watermark: Offset(offset),
             cleaned_end: Some(Offset(offset)),
-            gap_end: Some(Offset(offset)),
         };
         directory
             .update_offsets(|| vec![(deleted.clone(), offsets(1)), (kept.clone(), offsets(2))]);

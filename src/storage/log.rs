@@ -101,9 +101,6 @@ pub struct Log<E: Env> {
     /// Everything below was cleaned. `None` if the log was never cleaned: then no offsets are missing
     /// between batches, unless the topic is compacted.
     cleaned_end: Option<Offset>,
-    /// No batch that follows a gap ends later. A truncation does not lower this offset, because a
-    /// crash may bring the batches back.
-    gap_end: Option<Offset>,
     /// After a failed write, memory and disk may differ. Then nothing more is appended.
     failed: bool,
 }

@@ -81,7 +81,6 @@ pub struct Memory {
     list: List,
     epoch: LeaderEpoch,
     pub checkpoints: CheckpointState,
-    gap_end: Option<Offset>,
     pub steps: Vec<String>,
     pub counts: BTreeMap<&'static str, usize>,
 }
@@ -116,7 +115,6 @@ impl Memory {
             list: List::default(),
             epoch: LeaderEpoch(0),
             checkpoints: CheckpointState::default(),
-            gap_end: None,
             steps: Vec::new(),
             counts: BTreeMap::new(),
         }
@@ -151,8 +149,8 @@ impl Owner {
 
         let prng = Prng::stream(env.random_u64(), Subsystem::Workload, 0, 0);
         let config = shared.lock().config.clone();
-        let Memory { checkpoints, gap_end, .. } = *shared.lock();
-        let known = KnownState { checkpoints, gap_end, ..KnownState::default() };
+        let checkpoints = shared.lock().checkpoints;
+        let known = KnownState { checkpoints, ..KnownState::default() };
         let opening =
             Log::recover_boxed(env, Path::new(LOG_DIR), TOPIC, config, known, shared.now_ms());
         let log = opening.await?.log;
@@ -274,7 +272,6 @@ impl Owner {
     }
 
     fn write_checkpoint_files(&self, recovery_point: Offset) {
-        self.shared.lock().gap_end = self.log.gap_end();
         self.shared.lock().checkpoints = CheckpointState {
             recovery_point,
             durable_end: recovery_point,
@@ -356,7 +353,7 @@ impl Owner {
             return Ok(());
         };
 
-        self.log.allow_gaps(range.end);
+        self.log.allow_gaps();
         self.write_checkpoint_files(self.log.recovery_point());
         self.shared.lock().list.cleaned_end = stable_end;
 

@@ -30,8 +30,6 @@ pub enum OffsetCheckpoint {
     Replication,
     /// The first offset that was not compacted yet.
     Cleaner,
-    /// No batch that follows a gap ends later. Kafka and earlier releases ignore this file.
-    GapEnd,
 }
 
 /// The checkpoint entries of one log.
@@ -43,7 +41,6 @@ pub struct CheckpointOffsets {
     pub high_watermark: Offset,
     /// `None`: the log never had gaps.
     pub cleaned_end: Option<Offset>,
-    pub gap_end: Option<Offset>,
 }
 
 impl CheckpointOffsets {
@@ -61,12 +58,11 @@ impl CheckpointOffsets {
 }
 
 impl OffsetCheckpoint {
-    pub const ALL: [OffsetCheckpoint; 5] = [
+    pub const ALL: [OffsetCheckpoint; 4] = [
         OffsetCheckpoint::RecoveryPoint,
         OffsetCheckpoint::LogStart,
         OffsetCheckpoint::Replication,
         OffsetCheckpoint::Cleaner,
-        OffsetCheckpoint::GapEnd,
     ];
 
     /// Two files are stored twice. Without them deleted records would come back, and the gaps of an
@@ -75,9 +71,7 @@ impl OffsetCheckpoint {
         match self {
             OffsetCheckpoint::LogStart => Some("log-start-offset-checkpoint.copy"),
             OffsetCheckpoint::Cleaner => Some("cleaner-offset-checkpoint.copy"),
-            OffsetCheckpoint::RecoveryPoint
-            | OffsetCheckpoint::Replication
-            | OffsetCheckpoint::GapEnd => None,
+            OffsetCheckpoint::RecoveryPoint | OffsetCheckpoint::Replication => None,
         }
     }
 
@@ -87,7 +81,6 @@ impl OffsetCheckpoint {
             OffsetCheckpoint::LogStart => "log-start-offset-checkpoint",
             OffsetCheckpoint::Replication => "replication-offset-checkpoint",
             OffsetCheckpoint::Cleaner => "cleaner-offset-checkpoint",
-            OffsetCheckpoint::GapEnd => "gap-end-offset-checkpoint",
         }
     }
 }

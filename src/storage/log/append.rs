@@ -264,7 +264,7 @@ impl<E: Env> Log<E> {
     fn on_batch_written(&mut self, batch: &BatchHeader, marker: Option<EndTxnMarker>) {
         if batch.base_offset() > self.offsets.end() {
             // There is a gap, so the leader has compacted its log.
-            self.allow_gaps(batch.next_offset());
+            self.allow_gaps();
         }
         self.offsets.on_appended(batch.base_offset(), batch.next_offset());
         self.segments.on_appended(batch, self.config.index_interval_bytes);

@@ -142,17 +142,11 @@ impl<E: Env> Log<E> {
         DirtySegments { view: self.segments.view(self.end(), [range.first_dirty; 2]), range }
     }
 
-    /// The entry for `gap-end-offset-checkpoint`. `None` if the log never had gaps.
-    pub fn gap_end(&self) -> Option<Offset> {
-        self.gap_end
-    }
-
-    /// Allows gaps between the batches below `end`. Returns true if the checkpoints must be written
-    /// before there are any.
-    pub fn allow_gaps(&mut self, end: Offset) -> bool {
-        let is_new = self.cleaned_end.is_none() || self.gap_end < Some(end);
+    /// Allows gaps between batches. Returns true if the checkpoint must be written before there are
+    /// any.
+    pub fn allow_gaps(&mut self) -> bool {
+        let is_new = self.cleaned_end.is_none();
         self.cleaned_end.get_or_insert(self.offsets.start());
-        self.gap_end = self.gap_end.max(Some(end));
         is_new
     }
 
@@ -164,7 +158,6 @@ impl<E: Env> Log<E> {
         now_ms: i64,
     ) -> LogCleaning<E> {
         assert!(self.cleaned_end.is_some(), "the checkpoint speaks of gaps before there are any");
-        assert!(self.gap_end >= Some(range.end), "the checkpoint says how far the gaps reach");
         assert!(range.end <= self.segments.active().base(), "only closed segments are cleaned");
 
         LogCleaning {

@@ -68,12 +68,11 @@ impl<E: Env> Log<E> {
             pending_flush,
             pending_checkpoint,
             cleaned_end,
-            gap_end,
             failed,
         } = self;
         segments.pack(parent, to)?;
         to.put(&(&**config, offsets, epochs, producers))?;
-        to.put(&(pending_flush, pending_checkpoint, cleaned_end, gap_end, failed))
+        to.put(&(pending_flush, pending_checkpoint, cleaned_end, failed))
     }
 
     pub fn unpack(env: &E, parent: &Path, from: &mut Unpacker<'_>) -> Log<E> {
@@ -86,7 +85,6 @@ impl<E: Env> Log<E> {
             pending_flush: from.take(),
             pending_checkpoint: from.take(),
             cleaned_end: from.take(),
-            gap_end: from.take(),
             failed: from.take(),
         }
     }

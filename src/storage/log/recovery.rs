@@ -72,8 +72,6 @@ pub struct CheckpointState {
 #[derive(Clone, Copy, Default)]
 pub struct KnownState {
     pub checkpoints: CheckpointState,
-    /// From `gap-end-offset-checkpoint`: no batch that follows a gap ends later.
-    pub gap_end: Option<Offset>,
     /// The batches below this offset were synced, if not their indexes. Damage there is no torn
     /// write, so it must not cost the intact batches behind it.
     pub synced_end: Offset,
@@ -161,9 +159,7 @@ impl<E: Env> Log<E> {
         known: CheckpointState,
         now_ms: i64,
     ) -> Result<(Log<E>, RecoveryReport), OpenError> {
-        // The caller cannot say how far gaps reach, so none is taken for a flipped base offset.
-        let gap_end = Some(UNKNOWN_END);
-        let known = KnownState { checkpoints: known, gap_end, ..KnownState::default() };
+        let known = KnownState { checkpoints: known, ..KnownState::default() };
         let recovered = Log::recover(env, dir, topic_id, config, known, now_ms).await?;
         Ok((recovered.log, recovered.report))
     }
@@ -174,15 +170,10 @@ impl<E: Env> Log<E> {
         dir: &Path,
         topic_id: TopicId,
         config: Arc<LogConfig>,
-        KnownState { checkpoints: known, mut gap_end, synced_end, was_foreign }: KnownState,
+        KnownState { checkpoints: known, synced_end, was_foreign }: KnownState,
         now_ms: i64,
     ) -> Result<RecoveredLog<E>, OpenError> {
-        // The entry may be lost, and Kafka's followers copy gaps without any checkpoint.
-        if known.cleaned_end.is_some() || (was_foreign && config.cleanup_compact) {
-            gap_end.get_or_insert(UNKNOWN_END);
-        }
-
-        let opening = Opening { env, dir, topic_id, config, known, gap_end, synced_end, now_ms };
+        let opening = Opening { env, dir, topic_id, config, known, synced_end, now_ms };
         if was_foreign {
             opening.remove_producer_copy().await.map_err(|error| opening.io(error))?;
         }
@@ -209,16 +200,7 @@ impl<E: Env> Log<E> {
         now_ms: i64,
     ) -> Result<Log<E>, OpenError> {
         let known = CheckpointState { log_start: start, ..CheckpointState::default() };
-        let opening = Opening {
-            env,
-            dir,
-            topic_id,
-            config,
-            known,
-            gap_end: None,
-            synced_end: Offset(0),
-            now_ms,
-        };
+        let opening = Opening { env, dir, topic_id, config, known, synced_end: Offset(0), now_ms };
         let listing = listing::list(&opening.env, dir, start..start)
             .await
             .map_err(|error| opening.io(error))?;
@@ -232,8 +214,7 @@ struct Opening<'a, E: Env> {
     topic_id: TopicId,
     config: Arc<LogConfig>,
     known: CheckpointState,
-    /// See `KnownState` for these two.
-    gap_end: Option<Offset>,
+    /// See `KnownState`.
     synced_end: Offset,
     now_ms: i64,
 }
@@ -427,7 +408,6 @@ impl<E: Env> Opening<'_, E> {
             pending_flush: PendingFlush::recovered(directory, parent),
             pending_checkpoint,
             cleaned_end: self.known.cleaned_end,
-            gap_end: self.gap_end.map(|known| if known == UNKNOWN_END { end } else { known }),
             failed: false,
         })
     }
@@ -566,7 +546,6 @@ fn create<E: Env>(
         pending_flush: PendingFlush::created(),
         pending_checkpoint: PendingCheckpoint::created(),
         cleaned_end: None,
-        gap_end: None,
         failed: false,
     })
 }

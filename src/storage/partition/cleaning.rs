@@ -22,7 +22,6 @@ use crate::log::cleaner::throttle::Throttle;
 use crate::log::cleaner::{CleanError, CleanerOptions};
 use crate::log::write_error::WriteError;
 use crate::partition::{Partition, State};
-use crate::types::Offset;
 
 /// The shortest delay before old files are removed, even if `file.delete.delay.ms` is lower. Reads that
 /// have begun may still open them.
@@ -38,13 +37,6 @@ pub struct DirtyLog {
     min_compaction_lag_ms: i64,
     /// Of the log. After another one the range may not be in closed segments any more.
     truncations: u32,
-}
-
-impl DirtyLog {
-    /// The cleaning changes no batch from this offset on.
-    pub(crate) fn end(&self) -> Offset {
-        self.range.end
-    }
 }
 
 /// While this exists, retention deletes nothing of a log.
@@ -177,10 +169,10 @@ impl Partition {
         self.lock().log.has_gaps()
     }
 
-    /// Allows gaps between the batches below `end`. A checkpoint must follow before there are any.
-    pub fn allow_gaps(self: &Arc<Self>, end: Offset) {
+    /// Allows gaps between batches. To be called before a log is cleaned, and followed by a checkpoint.
+    pub fn allow_gaps(self: &Arc<Self>) {
         let mut state = self.lock();
-        if state.log.allow_gaps(end) {
+        if state.log.allow_gaps() {
             self.mark_changed(&mut state);
         }
     }

@@ -61,7 +61,6 @@ impl Partition {
             log_start,
             high_watermark,
             cleaned_end: state.log.cleaned_end(),
-            gap_end: state.log.gap_end(),
         })
     }
 

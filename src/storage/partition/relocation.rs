@@ -110,7 +110,6 @@ impl Partition {
             log_start: copy.start_to_checkpoint(),
             high_watermark: state.replica.high_watermark(),
             cleaned_end: copy.cleaned_end(),
-            gap_end: copy.gap_end(),
         }
     }
 

@@ -139,14 +139,14 @@ impl SegmentRepair<'_> {
         state.check_unchanged_since(self.survey)?;
 
         // Recovery cuts a log at a gap after its recovery point, which only a truncation may want.
-        let segment_end = state.log.segment_of(self.survey.base).1;
-        let is_checkpointed = segment_end <= state.log.recovery_point();
+        let is_checkpointed =
+            state.log.segment_of(self.survey.base).1 <= state.log.recovery_point();
         if fit > Fit::Exact && !is_checkpointed && state.blocked_truncation().is_none() {
             return Err(RepairError::Busy);
         }
 
         if fit > Fit::Exact && self.survey.rules.expected.has_gaps {
-            state.log.allow_gaps(segment_end);
+            state.log.allow_gaps();
         }
         if fit == Fit::Denser {
             state.log.mark_dirty_from(self.survey.base);

@@ -318,17 +318,13 @@ impl Storage {
             return Err(CheckpointOutcome::Offline);
         }
         self.update_offsets(directory);
-
-        let failed = |error: DirectoryError| {
+        directory.write_checkpoint(which).await.map_err(|error| {
             let error = match error {
                 DirectoryError::DiskFull { error, .. } => WriteError::DiskFull(error),
                 error => WriteError::Failed(io::Error::other(error.to_string())),
             };
             self.on_write_error(directory, error)
-        };
-        // A start trusts the ends of gaps as soon as the other files have our checksums.
-        directory.write_checkpoint(OffsetCheckpoint::GapEnd).await.map_err(failed)?;
-        directory.write_checkpoint(which).await.map_err(failed)
+        })
     }
 
     pub(super) fn update_offsets(&self, directory: &LogDirectory) {
@@ -342,7 +338,7 @@ impl Storage {
         });
     }
 
-    /// Makes `Partition::allow_gaps` durable, so that recovery does not take those gaps for damage.
+    /// The topic may not be compacted any more. Then only the checkpoint keeps recovery from cutting the log at a gap.
     pub async fn checkpoint_gaps(&self, partition: &Partition) -> bool {
         let id = (partition.topic_id, partition.index);
         let Some(directory) = self.partitions.directory_of(id) else { return false };

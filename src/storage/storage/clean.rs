@@ -324,7 +324,7 @@ impl Storage {
         let HostedPartition { partition, .. } = hosted;
         // The checkpoint must allow gaps before there are any: otherwise recovery would take them for
         // damage. It also has the recovery point, below which the cleaning stays.
-        partition.allow_gaps(dirty.end());
+        partition.allow_gaps();
         self.write_cleaner_checkpoint(hosted).await?;
         let settings = self.settings();
         // Memory and speed are limits for all cleanings together.

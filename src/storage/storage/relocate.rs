@@ -384,7 +384,7 @@ impl Storage {
         let source = partition.copy_source();
         copy.log.raise_start(source.start);
         if source.is_cleaned {
-            copy.log.allow_gaps(source.end);
+            copy.log.allow_gaps();
         }
         self.sync(moving, copy).await?;
         partition.wait_until_unused().await;

@@ -95,8 +95,8 @@ impl ReplicaFetchers {
             self.count_copied(partition, &batches);
             // For all partitions first, so that one checkpoint has them.
             let has_gap = has_gap(fetch, &batches);
-            if has_gap && let Some(last) = batches.last() {
-                partition.allow_gaps(last.next_offset());
+            if has_gap {
+                partition.allow_gaps();
             }
             results.push(Copied { partition, fetch, result, batches, has_gap });
         }

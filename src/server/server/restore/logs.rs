@@ -109,7 +109,6 @@ impl LogWriter<'_> {
                 log_start: log.start_to_checkpoint(),
                 high_watermark,
                 cleaned_end,
-                gap_end: log.gap_end(),
             },
         ))
     }
@@ -187,7 +186,7 @@ pub(super) async fn write_offset_files(
     directory: &Path,
     logs: &[(TopicPartition, CheckpointOffsets)],
 ) -> io::Result<()> {
-    use OffsetCheckpoint::{Cleaner, GapEnd, LogStart, RecoveryPoint, Replication};
+    use OffsetCheckpoint::{Cleaner, LogStart, RecoveryPoint, Replication};
     for which in OffsetCheckpoint::ALL {
         let mut offsets = Offsets::new();
         for (name, log) in logs {
@@ -196,7 +195,6 @@ pub(super) async fn write_offset_files(
                 LogStart => log.log_start,
                 Replication => Some(log.high_watermark),
                 Cleaner => log.cleaned_end,
-                GapEnd => log.gap_end,
             };
             offset.into_iter().for_each(|offset| _ = offsets.insert(name, offset));
         }

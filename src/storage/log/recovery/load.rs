@@ -46,8 +46,8 @@ pub struct ScanPolicy {
     pub recovery_point: Offset,
     /// Offsets may be missing between batches.
     pub gaps: bool,
-    /// No batch that follows a gap ends later.
-    pub gap_end: Offset,
+    /// The log has ended at the recovery point, unless that entry is lost.
+    pub clean_shutdown: bool,
     /// Later leader epochs are ignored.
     pub epoch_max: LeaderEpoch,
     /// A wrong checksum below this offset is no torn write.
@@ -506,8 +506,12 @@ async fn flipped_base_offset<F: File>(
     let first = batch.base_offset();
     let is_doubtful = (first.0 ^ expected.0).count_ones() == 1
         && first > expected.max(trust.log_start)
-        && batch.next_offset() > trust.gap_end.max(trust.recovery_point);
-    if !is_doubtful {
+        && batch.next_offset() > trust.recovery_point;
+
+    // Where gaps are normal, only the known end of the log contradicts one.
+    let fits_known_end =
+        trust.clean_shutdown && expected.plus(batch.offset_count().into()) == trust.recovery_point;
+    if !is_doubtful || (trust.gaps && !fits_known_end) {
         return Ok(None);
     }
 

@@ -304,7 +304,7 @@ impl<E: Env> Opening<'_, E> {
         let trust = ScanPolicy {
             recovery_point: point,
             gaps: self.has_gaps(),
-            gap_end: self.gap_end.unwrap_or_default(),
+            clean_shutdown: self.known.clean_shutdown,
             epoch_max: self.epoch_max(),
             synced_end: self.synced_end,
             log_start: self.known.log_start,

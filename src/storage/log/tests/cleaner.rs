@@ -178,7 +178,7 @@ async fn begin_cleaning(
     }
     let stable_end = log.last_stable_offset(log.end());
     let Some(range) = log.cleanable(stable_end, None) else { return Ok(None) };
-    log.allow_gaps(log.end());
+    log.allow_gaps();
     log.set_config(merging());
     let throttle = Throttle::new(log.env(), f64::MAX, Arc::new(|| true));
     let cleaning = log.begin_cleaning(range, OPTIONS, throttle, now_ms);
@@ -358,7 +358,7 @@ fn what_changed_meanwhile_is_not_replaced() {
         let mut written = Written::new(&env).await;
         written.fill().await;
         let log = &mut written.log;
-        log.allow_gaps(log.end());
+        log.allow_gaps();
         let range = log.cleanable(log.end(), None).unwrap();
         let throttle = || Throttle::new(log.env(), f64::MAX, Arc::new(|| true));
         let mut cleaning = log.begin_cleaning(range, OPTIONS, throttle(), 0);
@@ -399,7 +399,7 @@ fn who_reads_an_old_segment_goes_on() {
         let (plan, begun) = (log.read(&wanted).unwrap(), log.read(&wanted).unwrap());
         let held = begun.resolve().await.unwrap();
         let before = held.file.as_ref().unwrap().read_at(held.at, held.len).await.unwrap();
-        log.allow_gaps(log.end());
+        log.allow_gaps();
         log.set_config(merging());
         let range = log.cleanable(log.end(), None).unwrap();
         let throttle = Throttle::new(log.env(), f64::MAX, Arc::new(|| true));

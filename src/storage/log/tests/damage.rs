@@ -342,7 +342,7 @@ fn the_old_files_of_a_compaction_do_not_explain_a_missing_segment() {
     });
 }
 
-/// Opens a compacted log of five records after a crash. The last batch was written at offset 4.
+/// Opens a compacted log of five records. The last batch was written at offset 4.
 async fn recover_with_last_batch_at(base: i64, known: KnownState) -> Result<Offset, OpenError> {
     let env = memory();
     let config = LogConfig { cleanup_compact: true, ..small() };
@@ -360,25 +360,15 @@ async fn recover_with_last_batch_at(base: i64, known: KnownState) -> Result<Offs
     Ok(Log::recover(env, Path::new(DIR), ID, Arc::new(config), known, 0).await?.log.end())
 }
 
-fn known_state(recovery_point: i64, synced_end: i64, gap_end: Option<i64>) -> KnownState {
-    let gap_end = gap_end.map(Offset);
-    let cleaned_end = gap_end.and(Some(Offset(0)));
-    let checkpoints = CheckpointState { cleaned_end, ..unclean(Offset(recovery_point)) };
-    KnownState { checkpoints, gap_end, synced_end: Offset(synced_end), was_foreign: false }
-}
-
 #[test]
-fn a_flipped_base_offset_of_the_last_batch_does_not_pass_for_compaction() {
+fn a_flipped_base_offset_of_the_last_batch_is_noticed_after_a_clean_shutdown() {
     run(async {
-        for (base, gap_end) in [(5, None), (5, Some(5)), (1028, None), (1028, Some(5))] {
-            for recovery_point in [0, 5] {
-                let synced = known_state(recovery_point, 5, gap_end);
-                let opened = recover_with_last_batch_at(base, synced).await;
-                assert!(matches!(opened, Err(OpenError::Damaged { at: Offset(4), .. })));
-            }
+        let checkpoints = CheckpointState { clean_shutdown: true, ..unclean(Offset(5)) };
+        let known = KnownState { checkpoints, ..KnownState::default() };
 
-            let may_be_torn = known_state(0, 4, gap_end);
-            assert_eq!(recover_with_last_batch_at(base, may_be_torn).await.unwrap(), Offset(4));
+        for base in [5, 1028] {
+            let opened = recover_with_last_batch_at(base, known).await;
+            assert!(matches!(opened, Err(OpenError::Damaged { at: Offset(4), .. })));
         }
     });
 }
@@ -386,11 +376,8 @@ fn a_flipped_base_offset_of_the_last_batch_does_not_pass_for_compaction() {
 #[test]
 fn a_real_gap_before_the_last_batch_does_not_pass_for_a_flipped_bit() {
     run(async {
-        let recorded = known_state(0, 5, Some(7));
-        let of_kafka = KnownState { was_foreign: true, ..known_state(0, 0, None) };
-        let entry_lost = KnownState { gap_end: None, ..recorded };
-
-        for known in [recorded, of_kafka, entry_lost] {
+        for point in [Offset(0), Offset(5)] {
+            let known = KnownState { checkpoints: unclean(point), ..KnownState::default() };
             assert_eq!(recover_with_last_batch_at(6, known).await.unwrap(), Offset(7));
         }
     });

@@ -57,7 +57,7 @@ impl Hosted {
             env,
         );
         hosted.0.on_hosted(Arc::default(), Arc::default());
-        hosted.0.allow_gaps(Offset(i64::MAX));
+        hosted.0.allow_gaps();
         hosted.elect(NodeId(2), 0);
         for number in 0..count {
             hosted.replicate_segment(number).await;
