@@ -141,7 +141,7 @@ def stored(new_broker):
     node = new_broker(OPTIONS, "ottla").start()
     fill(node, [coordinator(node)])
     wait_until((node.data / "cleaner-offset-checkpoint").exists)
-    wait_until((node.data / "compacted-0/partition.producers").exists)
+    wait_until(lambda: re.search(r"compacted 0 [1-9]", (node.data / "cleaner-offset-checkpoint").read_text()))
     wait_until(lambda: answers_all(node))
     node.stop()
     return node.data

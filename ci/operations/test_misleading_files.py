@@ -110,17 +110,6 @@ def test_indexes_are_kept_when_a_flipped_bit_moves_a_batch_into_a_gap(node):
     assert "both indexes contradict a batch" in node.log.read_text()
 
 
-def test_a_corrupt_copy_of_the_producers_is_named_when_it_is_removed(node):
-    node.stop()
-    copy = node.data / "t-0/partition.producers"
-    copy.write_bytes(bytes(100))
-
-    node.start()
-    assert committed_records(node) == list(range(len(KEYS)))
-    assert str(copy) in node.log.read_text()
-    assert not copy.exists()
-
-
 def test_the_checkpoints_of_an_idle_directory_get_their_checksums(node):
     node.stop()
     files = [node.data / f"{kind}-offset-checkpoint" for kind in ("replication", "recovery-point")]

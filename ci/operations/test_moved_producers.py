@@ -74,12 +74,11 @@ def test_a_second_move_keeps_the_producers(node):
     assert write_first(node) == 0
 
 
-def test_a_moved_log_has_its_producers_twice_also_after_a_crash(node):
+def test_a_moved_log_has_its_producers_also_after_a_crash(node):
     compact_and_trim(node)
     move(node)
     node.kill()
 
-    flip(log_dir(node) / "partition.producers", 20)
     node.start()
     wait_until(lambda: leaders(node, "t"))
     assert write_first(node) == 0

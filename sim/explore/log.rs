@@ -125,17 +125,18 @@ fn remove_indexes(disk: &NodeDisk, prng: &mut Prng) {
 
 /// The log must lose nothing by that. Returns the step, or `None` without a snapshot.
 fn damage_snapshot(disk: &NodeDisk, prng: &mut Prng) -> Option<String> {
-    let mut paths = disk.with_volume(|volume| files_below(volume, Path::new(LOG_DIR)));
-    let has_copy = paths.iter().any(|path| FileKind::of(path) == Some(FileKind::ProducerCopy));
-    paths.retain(|path| FileKind::of(path) == Some(FileKind::ProducerSnapshot));
+    let all = disk.with_volume(|volume| files_below(volume, Path::new(LOG_DIR)));
+
+    // Only the snapshot at the base of a segment has the producers of removed batches.
+    let is_at_base = |snapshot: &Path| {
+        ["log", "log.swap"].iter().any(|ending| all.contains(&snapshot.with_extension(ending)))
+    };
+    let mut paths = all.clone();
+    paths
+        .retain(|path| FileKind::of(path) == Some(FileKind::ProducerSnapshot) && !is_at_base(path));
     let path = paths.get(prng.index(paths.len().max(1)))?;
 
-    // Without the copy, a log rightly refuses to give up an unreadable snapshot.
     let damage = *prng.pick(&FileDamage::ALL);
-    if damage == FileDamage::BadSector && !has_copy {
-        return None;
-    }
-
     disk.damage(path, damage, prng)?;
     Some(format!("{damage:?}: {}", path.display()))
 }

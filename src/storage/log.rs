@@ -26,7 +26,6 @@ use crate::log::epochs::{EpochEndOffset, LeaderEpochs, StaleLeaderEpoch};
 use crate::log::flush_batch::FlushBatch;
 use crate::log::offsets::LogOffsets;
 use crate::log::pending_flush::PendingFlush;
-use crate::log::producer_copy::ProducerCopy;
 use crate::log::producer_state::ProducerStates;
 use crate::log::read::{OffsetOutOfRange, ReadError, ReadPlan, ReadRequest};
 use crate::log::recovery::listing::remove_if_exists;
@@ -64,8 +63,6 @@ pub mod partition_metadata;
 pub mod patch;
 mod pending_flush;
 pub mod probes;
-#[doc(hidden)]
-pub mod producer_copy;
 pub mod producer_snapshot;
 pub mod producer_state;
 pub mod read;
@@ -511,7 +508,11 @@ impl<E: Env> Log<E> {
     /// Snapshots are written and removed here, under the lock of the log, so a truncation knows all of them. One
     /// that it missed would later pass for the state after other records.
     fn checkpoint(&mut self, with_snapshot: bool) -> io::Result<LogCheckpoint<E>> {
-        let (point, is_base) = (self.recovery_point(), |offset| self.segments.is_base(offset));
+        let point = self.recovery_point();
+
+        // A truncation may have removed the segment behind the cleaned batches. Its snapshot stays,
+        // because a replay of those would miss sequences and markers.
+        let is_base = |offset| self.segments.is_base(offset) || Some(offset) == self.cleaned_end;
         for offset in self.pending_checkpoint.obsolete_snapshots(point, is_base) {
             self.segments.remove_snapshot(offset)?;
             self.pending_checkpoint.on_snapshots_deleted(&[offset]);
@@ -676,9 +677,6 @@ impl<E: Env> Log<E> {
         for &offset in self.pending_checkpoint.snapshots().iter().filter(|at| **at > end) {
             self.segments.remove_snapshot(offset)?;
         }
-        if !cut.keeps_producer_copy {
-            ProducerCopy::remove(self.env(), self.dir())?;
-        }
         if self.segments.has_txn_index() {
             self.pending_checkpoint.on_checksums_changed();
         }
@@ -701,7 +699,6 @@ impl<E: Env> Log<E> {
         for &offset in self.pending_checkpoint.snapshots() {
             self.segments.remove_snapshot(offset)?;
         }
-        ProducerCopy::remove(self.env(), self.dir())?;
         self.segments.restart(start, reserved, now_ms)?;
         self.offsets.restart(start);
         self.cleaned_end = self.cleaned_end.map(|_| start);

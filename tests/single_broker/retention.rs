@@ -138,43 +138,6 @@ fn write_expire_and_crash(dir: &Path) -> (i64, i16) {
 }
 
 #[test]
-fn a_retry_of_a_deleted_batch_is_recognized_whichever_file_of_its_producer_is_damaged() {
-    let remove = |path: &Path| std::fs::remove_file(path).unwrap();
-    let flip_bit = |path: &Path| {
-        let mut bytes = std::fs::read(path).unwrap();
-        bytes[20] ^= 1;
-        std::fs::write(path, bytes).unwrap();
-    };
-
-    for name in ["00000000000000000001.snapshot", "partition.producers"] {
-        for damage in [remove, flip_bit] {
-            let dir = tempfile::tempdir().unwrap();
-            let (id, epoch) = write_expire_and_crash(dir.path());
-            damage(&dir.path().join("t-0").join(name));
-
-            let node = Node::start(dir.path(), &[]);
-            let retried = node.connect().produce("t", idempotent(id, epoch, 0, &["once"]));
-            assert_eq!((retried.error_code, retried.base_offset), (0, 0), "{name}");
-            node.stop().unwrap();
-        }
-    }
-}
-
-#[test]
-fn the_copy_of_the_producers_is_dropped_after_kafka_has_had_the_log() {
-    let dir = tempfile::tempdir().unwrap();
-    let copy = dir.path().join("t-0/partition.producers");
-    write_expire_and_crash(dir.path());
-
-    Node::start(dir.path(), &[]).stop().unwrap();
-    assert!(copy.exists());
-
-    std::fs::write(dir.path().join("recovery-point-offset-checkpoint"), "0\n1\nt 0 1\n").unwrap();
-    Node::start(dir.path(), &[]).stop().unwrap();
-    assert!(!copy.exists());
-}
-
-#[test]
 fn a_retry_of_a_deleted_batch_is_recognized_after_a_move_to_another_directory() {
     let dir = tempfile::tempdir().unwrap();
     let [from, to] = ["a", "b"].map(|name| dir.path().join(name));

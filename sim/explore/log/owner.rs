@@ -16,7 +16,6 @@ use ottla::log::checkpoint::{LogCheckpoint, write_checkpoints};
 use ottla::log::cleaner::CleanerOptions;
 use ottla::log::cleaner::throttle::Throttle;
 use ottla::log::flush_batch::FlushBatch;
-use ottla::log::producer_copy::ProducerCopy;
 use ottla::log::producer_state::AppendOrigin;
 use ottla::log::recovery::{CheckpointState, KnownState};
 use ottla::log::txn_marker::TxnMarker;
@@ -285,6 +284,11 @@ impl Owner {
         let high_watermark = self.shared.lock().list.high_watermark;
         let ends = self.shared.lock().list.batch_ends(high_watermark..=self.log.end());
         let Some(&end) = ends.get(self.prng.index(ends.len().max(1))) else { return Ok(()) };
+
+        // A crash after such a cut may cost the snapshot of a cleaning that was interrupted.
+        if end <= self.shared.lock().list.cleaned_end {
+            return Ok(());
+        }
         let Some(truncation) = self.log.begin_truncate(end)? else { return Ok(()) };
 
         self.write_checkpoint_files(self.log.recovery_point().min(Offset(end.0 - 1)));
@@ -317,11 +321,6 @@ impl Owner {
         damaged.map_or(Ok(()), |(_, damage)| Err(damage.into()))
     }
 
-    async fn keep_producers(&self, offset: Offset) -> Outcome {
-        let producers = self.log.producers_at(offset).await?.producers;
-        Ok(ProducerCopy { offset, producers }.store(self.log.env(), self.log.dir()).await?)
-    }
-
     async fn retain(&mut self) -> Outcome {
         self.measure().await?;
         let high_watermark = self.shared.lock().list.high_watermark;
@@ -335,7 +334,6 @@ impl Owner {
 
         let start = self.log.start().max(deletion.next());
         self.shared.lock().list.next_start = start;
-        self.keep_producers(deletion.next()).await?;
         deletion.rename_files().await?;
         self.log.on_segments_deleted(&deletion);
         self.shared.lock().list.start = start;
@@ -368,7 +366,6 @@ impl Owner {
         let mut cleaning = self.log.begin_cleaning(range, options, throttle, self.shared.now_ms());
 
         while let Some(segment) = cleaning.next_segment().await? {
-            self.keep_producers(self.log.end_of_replaced(&segment)).await?;
             segment.prepare().await?;
             segment.publish().await?;
             self.log.on_replaced(&segment);

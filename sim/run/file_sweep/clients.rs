@@ -38,7 +38,7 @@ const TRANSACTIONS: &str = "transactions";
 const COMPACTED: &str = "compacted";
 const TOPICS: [&str; 3] = [TRIMMED, TRANSACTIONS, COMPACTED];
 const GROUP: &str = "readers";
-/// It writes the compacted topic, which then has a copy of its producers.
+/// It writes the compacted topic.
 const IDEMPOTENT: ProducerId = ProducerId(1_000_000);
 
 /// A segment is closed after a few batches.

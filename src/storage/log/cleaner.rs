@@ -195,8 +195,7 @@ impl<E: Env> Log<E> {
     }
 
     /// The base of the segment after those that `replacement` replaces.
-    #[doc(hidden)]
-    pub fn end_of_replaced(&self, replacement: &SegmentReplacement<E>) -> Offset {
+    pub(crate) fn end_of_replaced(&self, replacement: &SegmentReplacement<E>) -> Offset {
         let last = replacement.old().last().expect("it replaces at least one segment");
         self.segment_of(*last).1
     }

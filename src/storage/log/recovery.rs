@@ -6,8 +6,6 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ottla_base::warn;
-
 use self::listing::LogFiles;
 use self::load::LoadedSegment;
 use self::replay::{ReplayRange, RestoredProducers};
@@ -22,7 +20,6 @@ use crate::log::epochs::{LeaderEpochs, StaleLeaderEpoch};
 use crate::log::offsets::LogOffsets;
 use crate::log::partition_metadata::{self, PARTITION_METADATA_FILE};
 use crate::log::pending_flush::PendingFlush;
-use crate::log::producer_copy::{PRODUCER_COPY_FILE, ProducerCopy};
 use crate::log::producer_state::ProducerStates;
 use crate::log::read::{ReadError, ignore_unreadable};
 use crate::log::segment::{ClosedSegment, FileKind, segment_path};
@@ -75,8 +72,6 @@ pub struct KnownState {
     /// The batches below this offset were synced, if not their indexes. Damage there is no torn
     /// write, so it must not cost the intact batches behind it.
     pub synced_end: Offset,
-    /// Kafka or an earlier release has had the log. They truncate it, and leave our own files.
-    pub was_foreign: bool,
 }
 
 #[doc(hidden)]
@@ -170,14 +165,10 @@ impl<E: Env> Log<E> {
         dir: &Path,
         topic_id: TopicId,
         config: Arc<LogConfig>,
-        KnownState { checkpoints: known, synced_end, was_foreign }: KnownState,
+        KnownState { checkpoints: known, synced_end }: KnownState,
         now_ms: i64,
     ) -> Result<RecoveredLog<E>, OpenError> {
         let opening = Opening { env, dir, topic_id, config, known, synced_end, now_ms };
-        if was_foreign {
-            opening.remove_producer_copy().await.map_err(|error| opening.io(error))?;
-        }
-
         let mut corrupt_segments = Vec::new();
         let (mut log, report) = opening.run(&mut corrupt_segments).await?;
         log.assert_nothing_past_end();
@@ -246,9 +237,7 @@ impl<E: Env> Opening<'_, E> {
         }
         self.check_identity().await?;
         if listing.segments.is_empty() {
-            let created = self.create(report)?;
-            self.check_producer_copy(&listing, self.known.log_start).await?;
-            return Ok(created);
+            return self.create(report);
         }
         let recorded = self.read_checksums(&listing).await.map_err(|error| self.io(error))?;
         let loaded = self.load(&listing, &recorded, &mut report, corrupt_segments).await?;
@@ -257,7 +246,6 @@ impl<E: Env> Opening<'_, E> {
             // All its records were deleted. They may have diverged, so their producers are forgotten, too.
             return self.start_anew(&listing, report);
         }
-        self.check_producer_copy(&listing, end).await?;
         let mut log = self.assemble(loaded, &listing, &recorded, &mut report).await?;
         if listing.has_checksums {
             log.pending_checkpoint.on_checksums_found();
@@ -318,7 +306,6 @@ impl<E: Env> Opening<'_, E> {
         for &offset in &listing.snapshots {
             self.remove_snapshot(offset)?;
         }
-        ProducerCopy::remove(&self.env, self.dir).map_err(|error| self.io(error))?;
         let epochs = self.dir.join(LEADER_EPOCH_FILE);
         listing::remove_if_exists(&self.env, &epochs).map_err(|error| self.io(error))?;
         let start = self.known.log_start;
@@ -372,8 +359,7 @@ impl<E: Env> Opening<'_, E> {
         let span = ReplayRange {
             end,
             // An entry is written before its marker, so a crash may leave one although the log is whole.
-            rewrite_from: (scanned || !self.known.clean_shutdown)
-                .then_some(self.known.recovery_point),
+            rewrite_from: (scanned || !self.known.clean_shutdown).then_some(self.replay_start(end)),
             synced_by_owner: self.known.synced_by_owner,
             now_ms: self.now_ms,
             expiration_ms: self.config.producer_id_expiration_ms,
@@ -453,6 +439,16 @@ impl<E: Env> Opening<'_, E> {
         }
     }
 
+    /// Up to this offset, snapshots and transaction indexes are synced in a log that ends at `end`.
+    ///
+    /// A truncation leaves the recovery point one below its cut. If the cleaned batches end at that
+    /// cut, an earlier checkpoint has covered them, and only the snapshot has their producers.
+    fn replay_start(&self, end: Offset) -> Offset {
+        let point = self.known.recovery_point;
+        let is_cut_there = |cleaned: &Offset| cleaned.0 - 1 == point.0 && *cleaned <= end;
+        self.known.cleaned_end.filter(is_cut_there).unwrap_or(point)
+    }
+
     /// The snapshots that can be used. After a crash these are only the synced ones. The one at the first
     /// segment was synced before older segments were deleted.
     fn usable_snapshots(
@@ -462,40 +458,13 @@ impl<E: Env> Opening<'_, E> {
         end: Offset,
         scanned: bool,
     ) -> Result<Vec<Offset>, OpenError> {
-        let synced = self.known.recovery_point.max(first_base);
+        let synced = self.replay_start(end).max(first_base);
         let limit = if scanned { end.min(synced) } else { end };
         let above = listing.snapshots.partition_point(|&offset| offset <= limit);
         for &offset in &listing.snapshots[above..] {
             self.remove_snapshot(offset)?;
         }
         Ok(listing.snapshots[..above].to_vec())
-    }
-
-    /// Removes a copy that is past `end`, or may be, before other records take those offsets.
-    async fn check_producer_copy(&self, listing: &LogFiles, end: Offset) -> Result<(), OpenError> {
-        let failed = |error: io::Error| self.io(error);
-        if !listing.has_producer_copy {
-            return Ok(());
-        }
-
-        match ProducerCopy::read(&self.env, self.dir).await.map_err(failed)? {
-            Some(copy) if copy.offset <= end => return Ok(()),
-            Some(_) => {}
-            None => {
-                let path = self.dir.join(PRODUCER_COPY_FILE);
-                warn!(path = %path.display(), "corrupt copy of a producer snapshot removed");
-            }
-        }
-        self.remove_producer_copy().await.map_err(failed)
-    }
-
-    async fn remove_producer_copy(&self) -> io::Result<()> {
-        if !ProducerCopy::exists(&self.env, self.dir)? {
-            return Ok(());
-        }
-
-        ProducerCopy::remove(&self.env, self.dir)?;
-        self.env.disk().sync_dir(self.dir).await
     }
 
     fn remove_snapshot(&self, offset: Offset) -> Result<(), OpenError> {

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use crate::env::Env;
 use crate::env::disk::Disk;
 use crate::log::LogConfig;
-use crate::log::producer_copy::ProducerCopy;
 use crate::log::read::{LogView, ReadError, SegmentView};
 use crate::log::recovery::listing::SegmentFiles;
 use crate::log::recovery::load::{self, LoadedSegment};
@@ -34,7 +33,6 @@ pub struct PreparedTruncation {
     pub(super) segment: SegmentView,
     pub(super) loaded: LoadedSegment,
     pub(super) restored: RestoredProducers,
-    pub(super) keeps_producer_copy: bool,
     pub(super) txn_index: Option<TxnChecksum>,
     pub(super) log_end: Offset,
     to: Offset,
@@ -95,7 +93,6 @@ impl<E: Env> Truncation<E> {
         }
         let end = loaded.end;
         let restored = replay::producers_at(view, &self.snapshots, end).await?;
-        let keeps_producer_copy = ProducerCopy::is_within(&view.env, &view.dir, end).await?;
         let txn_index = match view.aborted_in(&segment).await {
             Ok(mut aborted) => {
                 aborted.retain(|txn| txn.last < end);
@@ -109,7 +106,6 @@ impl<E: Env> Truncation<E> {
             segment,
             loaded,
             restored,
-            keeps_producer_copy,
             txn_index,
             log_end,
             to,

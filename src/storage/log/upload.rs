@@ -3,7 +3,6 @@
 use std::future::Future;
 use std::io;
 
-use super::producer_copy::ProducerCopy;
 use super::producer_state::ProducerStates;
 use super::read::ReadError;
 use super::recovery::replay::{self, RestoredProducers};
@@ -64,9 +63,8 @@ impl<E: Env> Log<E> {
         self.segments.write_snapshot(self.end(), snapshot)
     }
 
-    pub(crate) fn on_producers_written(&mut self, written: ProducerCopy, file: FileOf<E>) {
-        assert_eq!(written.offset, self.end(), "no later records contradict the producers");
-        self.pending_checkpoint.on_snapshot(written.offset, file);
-        self.producers = written.producers;
+    pub(crate) fn on_producers_written(&mut self, producers: ProducerStates, file: FileOf<E>) {
+        self.pending_checkpoint.on_snapshot(self.end(), file);
+        self.producers = producers;
     }
 }

@@ -20,7 +20,6 @@ use crate::env::probe::Cause;
 use crate::log::LogConfig;
 use crate::log::checkpoint::{CompletedCheckpoint, LogCheckpoint};
 use crate::log::deletion::{Measurements, SegmentDeletion};
-use crate::log::producer_copy::ProducerCopy;
 use crate::log::producer_state::ProducerStates;
 use crate::log::read::ReadError;
 use crate::partition::fetch::FetchError;
@@ -211,7 +210,7 @@ impl Partition {
     }
 
     /// To be called before batches below the segment at `base` leave the disk, with the segments held.
-    /// Their producers may still retry, so the snapshot at `base` and its copy must have them.
+    /// Their producers may still retry, so the snapshot at `base` must have them.
     /// Corrupt segments go all the same, and so do those of a disk without a free byte.
     pub(super) async fn keep_producers(&self, base: Offset) -> io::Result<()> {
         let reading = self.lock().log.producers_at(base);
@@ -223,14 +222,7 @@ impl Partition {
         if found.snapshots.last() != Some(&base) {
             self.rewrite_snapshot(base, &found.producers).await?;
         }
-
-        let dir = self.lock().log.dir().to_owned();
-        let copy = ProducerCopy { offset: base, producers: found.producers };
-        let Err(error) = copy.store(&self.env, &dir).await else { return Ok(()) };
-        match self.flusher.on_error(&error, None) {
-            Remedy::Offline => Err(error.into_io()),
-            Remedy::Retry | Remedy::Wait => Ok(()),
-        }
+        Ok(())
     }
 
     async fn rewrite_snapshot(&self, base: Offset, producers: &ProducerStates) -> io::Result<()> {

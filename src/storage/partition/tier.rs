@@ -15,7 +15,6 @@ use crate::env::Env;
 use crate::env::disk::{Disk, File};
 use crate::env::erased::DynEnv;
 use crate::log::deletion::SegmentDeletion;
-use crate::log::producer_copy::ProducerCopy;
 use crate::log::producer_state::ProducerStates;
 use crate::log::read::OffsetOutOfRange;
 use crate::log::read::ReadError;
@@ -305,7 +304,6 @@ impl Partition {
         let is_wanted = |state: &State| {
             state.unavailable.is_none() && state.log.lacks_producers() && state.log.end() == offset
         };
-        let copy = ProducerCopy { offset, producers };
         let written = async {
             let (file, dir) = match self.lock() {
                 state if is_wanted(&state) => (
@@ -315,13 +313,12 @@ impl Partition {
                 _ => return Ok(None),
             };
             file.sync().await.map_err(WriteError::of_sync)?;
-            copy.store(&self.env, &dir).await?;
             self.env.disk().sync_dir(&dir).await.map_err(WriteError::of_sync).map(|()| Some(file))
         };
         let file = written.await.inspect_err(|error| _ = self.flusher.on_error(error, None))?;
         let mut state = self.lock();
         if let Some(file) = file.filter(|_| is_wanted(&state)) {
-            state.log.on_producers_written(copy, file);
+            state.log.on_producers_written(producers, file);
             self.report_installed(&state);
             self.mark_changed(&mut state);
         }

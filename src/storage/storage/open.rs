@@ -370,8 +370,7 @@ impl Storage {
         let mut retried = false;
         let (RecoveredLog { log, report: recovered, corrupt_segments }, now_ms) = loop {
             let (env, now_ms) = (self.env.clone(), self.env.clock().wall_ms());
-            let was_foreign = directory.was_foreign;
-            let state = KnownState { checkpoints: known, synced_end, was_foreign };
+            let state = KnownState { checkpoints: known, synced_end };
             match Log::recover_boxed(env, &path, topic.id, config.clone(), state, now_ms).await {
                 Err(why @ (OpenError::TopicIdMismatch { .. } | OpenError::Deleted { .. }))
                     if !retried =>

@@ -12,13 +12,15 @@ use crate::env::disk::{Disk, File, Open};
 use crate::log::checkpoint::LEADER_EPOCH_FILE;
 use crate::log::checksums::CHECKSUMS_FILE;
 use crate::log::deleted_files;
-use crate::log::producer_copy::PRODUCER_COPY_FILE;
 use crate::log::scan::{BatchScanner, Step};
 use crate::log::segment::{FileKind, parse_name, segment_path, swap_segment_path};
 use crate::types::Offset;
 
 /// Files have these endings while a compaction or a deletion is under way.
 const CHANGING_ENDINGS: [&str; 3] = [".cleaned", ".swap", ".deleted"];
+
+/// Nobody updates this copy of a snapshot. After a rollback, an outdated one would be believed.
+pub(crate) const RETIRED_PRODUCER_COPY: &str = "partition.producers";
 
 /// The files that belong to the log.
 #[derive(Debug, Default, PartialEq)]
@@ -29,7 +31,6 @@ pub struct LogFiles {
     pub snapshots: Vec<Offset>,
     pub has_epochs: bool,
     pub has_checksums: bool,
-    pub has_producer_copy: bool,
     /// Any of the files may be missing; see `deleted_files::empty_log`.
     pub is_deleted: bool,
 }
@@ -60,6 +61,11 @@ pub async fn list<E: Env>(env: &E, dir: &Path, durable: Range<Offset>) -> io::Re
         // and keep the removals that follow from them.
         env.disk().sync_dir(dir).await?;
     }
+    for retired in names.iter().filter(|name| name.starts_with(RETIRED_PRODUCER_COPY)) {
+        // The copy misleads only after a truncation, which syncs this removal with its own.
+        remove_if_exists(env, &dir.join(retired))?;
+    }
+
     let mut changed = settle_orphans(env, dir, &listing, &names, durable).await?;
     changed |= remove_leftovers(env, dir, &names).await?;
     let swapped = swapped(&names);
@@ -154,7 +160,6 @@ fn sort(names: &[String]) -> LogFiles {
     for name in names {
         listing.has_epochs |= name == LEADER_EPOCH_FILE;
         listing.has_checksums |= name == CHECKSUMS_FILE;
-        listing.has_producer_copy |= name == PRODUCER_COPY_FILE;
         listing.is_deleted |= name == deleted_files::DELETED_LOG_FILE;
         let Some((base, kind)) = parse_name(name) else { continue };
         if kind == FileKind::Snapshot {

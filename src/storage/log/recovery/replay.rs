@@ -11,7 +11,6 @@ use crate::env::disk::{Disk, File, Open};
 use crate::env::{Env, FileOf};
 use crate::log::atomic_write::write_unsynced;
 use crate::log::index;
-use crate::log::producer_copy::ProducerCopy;
 use crate::log::producer_snapshot;
 use crate::log::producer_state::ProducerStates;
 use crate::log::read::{LogView, ReadError, SegmentView};
@@ -80,7 +79,7 @@ pub async fn restore_producers<E: Env>(
         producers = ProducerStates::default();
     }
     // Deleted records are replayed, too, if they still exist.
-    let from = newest.max(first);
+    let mut from = newest.max(first);
     let mut replay = Replay {
         view,
         span,
@@ -92,15 +91,6 @@ pub async fn restore_producers<E: Env>(
             replayed_bytes: 0,
         },
     };
-    let mut from = from;
-
-    let may_be_newer = newest < span.end;
-    if may_be_newer
-        && let Some(copy) = ProducerCopy::read(&view.env, &view.dir).await?
-        && (from.max(newest.plus(1))..=span.end).contains(&copy.offset)
-    {
-        from = Box::pin(replay.skip_to_copy(from, copy)).await?;
-    }
 
     while from < span.end {
         let part = view.segment_for(from);
@@ -144,7 +134,8 @@ async fn newest_snapshot<E: Env>(
                     }
                 }
                 Err(error) => {
-                    if is_out_of_resources(&error) || !is_replaceable(view, offset).await? {
+                    // No batch can replace the snapshot of the first segment.
+                    if is_out_of_resources(&error) || offset == view.segment(0).base {
                         return Err(super::in_file(&path)(error));
                     }
                     warn!(path = %path.display(), %error, "unreadable producer snapshot");
@@ -162,16 +153,6 @@ async fn newest_snapshot<E: Env>(
     Ok((ProducerStates::default(), snapshots))
 }
 
-/// Whether the batches before the snapshot at `offset`, or the copy, still have its producers.
-async fn is_replaceable<E: Env>(view: &LogView<E>, offset: Offset) -> io::Result<bool> {
-    if offset != view.segment(0).base {
-        return Ok(true);
-    }
-
-    let copy = ProducerCopy::read(&view.env, &view.dir).await?;
-    Ok(copy.is_some_and(|copy| copy.offset >= offset))
-}
-
 struct Replay<'a, E: Env> {
     view: &'a LogView<E>,
     span: &'a ReplayRange,
@@ -181,27 +162,6 @@ struct Replay<'a, E: Env> {
 }
 
 impl<E: Env> Replay<'_, E> {
-    /// Takes the producers from `copy`, because batches below it may be missing. Returns its offset.
-    async fn skip_to_copy(
-        &mut self,
-        mut from: Offset,
-        ProducerCopy { offset, producers }: ProducerCopy,
-    ) -> Result<Offset, ReadError> {
-        // Only the batches tell which transactions were aborted.
-        let lacks_aborted = self.span.rewrite_from.is_some_and(|point| point < offset);
-        while lacks_aborted && from < offset {
-            let part = self.view.segment_for(from);
-            self.segment(&part, from..offset).await?;
-            from = part.end;
-        }
-
-        self.restored.producers = producers;
-        if self.span.rewrite_from.is_some() {
-            self.write_snapshot(offset).await?;
-        }
-        Ok(offset)
-    }
-
     async fn segment(&mut self, part: &SegmentView, range: Range<Offset>) -> Result<(), ReadError> {
         let (file, size) = self.view.open_log(part)?;
         let Some((start, _)) = self.view.position(part, &file, size, range.start).await? else {

@@ -516,3 +516,32 @@ fn recovery_keeps_the_gaps_of_the_leader_and_ends_the_log_where_a_segment_was_lo
         assert_eq!(end().await, Offset(1));
     });
 }
+
+#[test]
+fn a_crash_after_a_truncation_to_the_cleaned_batches_keeps_their_producers() {
+    run(async {
+        let env = memory();
+        let (mut log, _) = open(&env, &compacted(), unclean(Offset(0))).await.unwrap();
+        // Compaction removes these records, because they have no keys.
+        for sequence in 0..3 {
+            append(&mut log, &numbered(Some((1, sequence)), 1, 100, 0));
+        }
+        let producers = log.producers().clone();
+
+        sync(&mut log).await;
+        log.roll(log.end(), 0).unwrap();
+        append(&mut log, &batch(1, 10, 0));
+        sync(&mut log).await;
+        checkpoint(&mut log).await;
+        clean(&mut log, 0).await.unwrap();
+        assert_eq!(all(&log).await.len(), 2);
+
+        let cut = log.begin_truncate(Offset(3)).unwrap().unwrap().resolve().await.unwrap();
+        log.truncate(cut, 0).unwrap();
+        sync(&mut log).await;
+
+        let crashed = CheckpointState { cleaned_end: log.cleaned_end(), ..unclean(Offset(2)) };
+        let (opened, _) = open(&env, &compacted(), crashed).await.unwrap();
+        assert!(opened.producers().iter().eq(producers.iter()));
+    });
+}

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use super::*;
 use crate::log::checksums::CHECKSUMS_FILE;
 use crate::log::epochs::LeaderEpochs;
-use crate::log::producer_copy::{PRODUCER_COPY_FILE, ProducerCopy};
 use crate::log::read::ReadError;
 use crate::log::recovery::{KnownState, RecoveredLog};
 use crate::log::retention::SegmentSummary;
@@ -384,31 +383,16 @@ fn a_real_gap_before_the_last_batch_does_not_pass_for_a_flipped_bit() {
 }
 
 #[test]
-fn an_unreadable_first_snapshot_is_given_up_only_for_an_intact_copy_that_is_as_recent() {
+fn an_unreadable_first_snapshot_is_not_given_up() {
     run(async {
-        let stored = Stored::new().await;
-        let whole = stored.open(true).await;
-        let base = whole.segment_of(Offset(0)).1;
-        let snapshot = segment_path(Path::new(DIR), base, FileKind::Snapshot);
+        let mut stored = Stored::new().await;
+        stored.files.retain(|(path, _)| !path.to_str().unwrap().contains("00000."));
+        let log = stored.open(false).await;
 
-        for (offset, is_intact) in [(base, true), (base, false), (Offset(1), true)] {
-            let env = memory();
-            let is_deleted = |path: &Path| path.to_str().unwrap().contains("00000.");
-            for (path, bytes) in stored.files.iter().filter(|(path, _)| !is_deleted(path)) {
-                env.disk().put(path, bytes.clone());
-            }
-            let (log, _) = open(&env, &small(), stored.known).await.unwrap();
+        let snapshot = segment_path(Path::new(DIR), log.first_base(), FileKind::Snapshot);
+        log.env().disk().add_bad_sector(&snapshot, 0..1);
 
-            let producers = whole.producers_at(offset).await.unwrap().producers;
-            ProducerCopy { offset, producers }.store(&env, log.dir()).await.unwrap();
-            if !is_intact {
-                env.disk().put(&log.dir().join(PRODUCER_COPY_FILE), vec![0; 100]);
-            }
-            env.disk().add_bad_sector(&snapshot, 0..1);
-
-            let is_replaced = is_intact && offset == base;
-            assert_eq!(log.producers_at(base).await.is_ok(), is_replaced);
-            assert_eq!(env.disk().contents(&snapshot).is_none(), is_replaced);
-        }
+        assert!(log.producers_at(log.first_base()).await.is_err());
+        assert!(log.env().disk().contents(&snapshot).is_some());
     });
 }

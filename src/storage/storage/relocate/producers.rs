@@ -2,7 +2,7 @@
 //! what retention or compaction has removed.
 //!
 //! The copy gets them as a removal leaves them: in the snapshot at the start of a segment, at the
-//! recovery point, and again in `partition.producers`.
+//! recovery point.
 
 use std::io;
 
@@ -13,7 +13,6 @@ use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::erased::DynEnv;
 use crate::log::checkpoint::write_checkpoints;
-use crate::log::producer_copy::ProducerCopy;
 use crate::log::producer_state::ProducerStates;
 use crate::log::read::ReadError;
 use crate::log::write_error::{WriteError, is_out_of_resources};
@@ -51,9 +50,7 @@ pub(super) async fn hand_over(moving: &LogMove, copy: &mut LogCopy) -> Result<()
 async fn store(log: &mut Log<DynEnv>, producers: ProducerStates) -> Result<(), WriteError> {
     let snapshot = producer_snapshot::encode(&producers);
     let file = log.write_producers(&snapshot).map_err(WriteError::of_write)?;
-    let second = ProducerCopy { offset: log.end(), producers };
-    second.store(log.env(), log.dir()).await?;
-    log.on_producers_written(second, file);
+    log.on_producers_written(producers, file);
 
     // A segment is closed only when its first record is durable.
     log.flush().await.map_err(WriteError::of_sync)?;
