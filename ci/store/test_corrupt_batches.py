@@ -133,12 +133,9 @@ def test_a_crash_of_three_replicas_with_new_corrupt_batches_costs_no_record(new)
     for node in cluster.nodes.values():
         kill_and_remove_journal(node)
 
-    # A corrupt length or magic byte keeps its log from opening.
-    places = zip(cluster.nodes.values(), (1, 3, 5), (FIELDS[1], FIELDS[3], FIELDS[4]), strict=True)
-    corrupt = []
-    for node, number, field in places:
-        corrupt.append(stored_batches(node, "t-0")[number])
-        corrupt[-1].corrupt(field)
+    corrupt = [stored_batches(node, "t-0")[2 * id - 1] for id, node in cluster.nodes.items()]
+    for batch in corrupt:
+        batch.corrupt(FIELDS[-1])
 
     cluster.start()
     wait_for_each(corrupt, lambda batch: batch.is_intact(), 60)

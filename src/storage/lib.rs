@@ -86,8 +86,7 @@
 //!    the pure `log/patch` checks them.
 //! 3. `log/cleaner/rewrite` copies the segment, and `storage/repair` swaps the copy in.
 //!
-//! If the damage keeps the log from opening, `log/unopened` reads its files, and `storage/refill`
-//! fills the holes before the next attempt.
+//! If the damage keeps the log from opening, `storage/quarantine` makes way for a new copy.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]

@@ -77,7 +77,7 @@ pub mod timestamp_lookup;
 pub mod truncate;
 pub mod txn_index;
 pub mod txn_marker;
-pub(crate) mod unopened;
+mod unopened;
 pub mod unwritten_indexes;
 mod upload;
 pub mod verify;

@@ -1,7 +1,7 @@
 //! The places that Ottla reads records from: the segments in a directory that has the name of its
 //! partition, and the live segments of a manifest. No `-delete` or `.deleted` is one.
 //!
-//! Only repairs read a `-stray` directory, and no client does. So it counts as a place only for a
+//! Only an operator reads a `-stray` directory. So it counts as a place only for a
 //! damaged log that was not open, and whose records no client could read before either.
 
 use std::collections::BTreeMap;
@@ -48,7 +48,7 @@ pub fn on_disk(volume: &Volume, name: &TopicPartition, offsets: &Range<Offset>) 
     dirs.iter().flat_map(|dir| in_dir(volume, dir, offsets)).collect()
 }
 
-/// The same for a stray log. A repair finds it by its name, and by the id of its topic.
+/// The same for a stray log. An operator finds it by its name, and by the id of its topic.
 pub fn in_stray(
     volume: &Volume,
     dir: &Path,

@@ -407,7 +407,7 @@ fn recovery_may_cut_only_at_damage_that_no_checkpoint_has_reached() {
 }
 
 #[test]
-fn the_last_copy_may_be_quarantined_only_if_it_cannot_be_opened_and_a_repair_finds_it() {
+fn the_last_copy_may_be_quarantined_only_if_it_cannot_be_opened_and_names_its_topic() {
     let after = |steps: &[fn(&Bench)]| {
         passes(|bench| {
             bench.lose_disk(1);

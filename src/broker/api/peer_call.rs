@@ -28,9 +28,12 @@ async fn serve(ctx: &RequestContext, call: &[u8]) -> Result<Bytes, ErrorCode> {
             }
             _ => PeerReply::Refused,
         },
-        PeerCall::Batches(id, offsets) => Box::pin(ctx.broker.storage().read_intact(id, offsets))
-            .await
-            .map_or(PeerReply::Refused, PeerReply::Batches),
+        PeerCall::Batches(id, offsets) => match ctx.broker.storage().partitions.get(id) {
+            Some(partition) => Box::pin(partition.read_intact(offsets))
+                .await
+                .map_or(PeerReply::Refused, PeerReply::Batches),
+            None => PeerReply::Refused,
+        },
         PeerCall::Integrity(_) | PeerCall::Scrub(_) => PeerReply::Refused,
         PeerCall::NextRecord(id, from) => match ctx.broker.storage().partitions.get(id) {
             Some(partition) => {

@@ -2,7 +2,7 @@
 //!
 //! An attempt surveys the segment, fetches the batches of its holes from `sources`, and has a copy
 //! swapped in. What is left is logged and retried, and a leader tries a `hand_over`. A log whose
-//! damage keeps it from opening is repaired by `unopened`.
+//! damage keeps it from opening is left to `damaged_replicas`.
 //!
 //! **Invariant.** The replica stays in the ISR, and keeps every intact batch.
 
@@ -32,7 +32,6 @@ use crate::types::Instant;
 mod hand_over;
 mod schedule;
 pub(crate) mod sources;
-mod unopened;
 
 const LOG_TARGET: &str = "ottla::broker::corrupt_batches";
 
@@ -86,7 +85,7 @@ impl BatchRepair {
             let hosted = self.storage.partitions.hosted(segment.0);
             match hosted.filter(|hosted| Arc::ptr_eq(&hosted.directory, &directory)) {
                 Some(hosted) => Box::pin(self.attempt(&hosted, segment, &mut schedule)).await,
-                None => Box::pin(self.attempt_unopened(&directory, segment, &mut schedule)).await,
+                None => self.on_settled(segment, 0, &mut schedule),
             }
         }
     }

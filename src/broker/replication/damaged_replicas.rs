@@ -1,8 +1,7 @@
 //! Mends damaged replicas from their peers.
 //!
 //! A log that lacks synced records is not opened. If another in-sync or eligible replica has everything, this
-//! one leaves the in-sync set, and others lead. Unless `corrupt_batches` can fill its holes, its files are then
-//! set aside, where the repairs of other replicas still read them, and it is copied anew. The only
+//! one leaves the in-sync set, and others lead. Its files are then quarantined, and it is copied again. The only
 //! copy of a partition is never touched, and no copy while the others may be damaged, too: they are asked before.
 
 use std::collections::BTreeMap;
@@ -62,9 +61,6 @@ impl ReplicaRepair {
             else {
                 continue;
             };
-            if log.awaits_repair {
-                continue;
-            }
             // One leader that does not answer is waited for, not each of thousands of partitions.
             if !self.has_whole_replica(partition.leader, &log.topic, log.index).await {
                 return;
@@ -78,9 +74,7 @@ impl ReplicaRepair {
         let image = self.cluster.image();
         let mut lost: BTreeMap<TopicId, Vec<i32>> = BTreeMap::new();
         let is_active = |id| image.active_epoch(id).is_some();
-        let mut damaged = self.storage.partitions.damaged();
-        // A replica that is about to be repaired stays in sync: the others may have lost their ends.
-        damaged.retain(|log| !log.awaits_repair);
+        let damaged = self.storage.partitions.damaged();
         for (id, index) in damaged.iter().map(LogToOpen::id) {
             let Some(topic) = image.topic_by_id(id) else { continue };
             let Some(partition) = topic.partition(index) else { continue };

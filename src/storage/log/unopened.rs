@@ -1,10 +1,6 @@
-//! Reads the segments of a log without opening it: one that recovery refuses, or a stray one.
-//!
-//! Such a log may have the last intact copy of a batch. Nothing is known of its end or of its
-//! producers, so it serves no client, and the reader of its batches has to check their epochs.
+//! Looks for intact batches behind damage, before recovery decides whether it may cut a log there.
 
 use std::io;
-use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -12,15 +8,11 @@ use crate::env::Env;
 use crate::env::disk::Disk;
 use crate::log::active_segment::ActiveSegment;
 use crate::log::epochs::LeaderEpochs;
-use crate::log::patch::Excerpt;
 use crate::log::read::LogView;
 use crate::log::segment::{ClosedSegment, FileKind, parse_name};
 use crate::log::segments::Segments;
 use crate::log::verify::{Expected, Piece, SegmentVerifier, UNKNOWN_END};
 use crate::types::Offset;
-
-pub(crate) mod refill;
-mod seen_epochs;
 
 pub(crate) struct UnopenedLog<E: Env> {
     /// All segments count as closed ones.
@@ -48,21 +40,10 @@ impl<E: Env> UnopenedLog<E> {
         Ok(UnopenedLog { segments, bases, has_gaps })
     }
 
-    /// The first intact batches of `offsets`. `None` if the log lacks the first of these offsets.
-    pub async fn read_intact(&self, offsets: Range<Offset>) -> io::Result<Option<Excerpt>> {
-        let Some(&base) = self.bases.iter().rfind(|base| **base <= offsets.start) else {
-            return Ok(None);
-        };
-
-        let mut verifier = self.verifier(base, LeaderEpochs::default())?;
-        let excerpt = verifier.read_excerpt(offsets, &|| {}).await?;
-        Ok(Some(excerpt).filter(|excerpt| !excerpt.batches.is_empty()))
-    }
-
     /// Whether an intact batch lies at or after `position` of the segment at `base`, or in a later one.
     pub async fn has_intact_batch_from(&self, base: Offset, position: u64) -> io::Result<bool> {
         for &segment in self.bases.iter().filter(|segment| **segment >= base) {
-            let mut verifier = self.verifier(segment, LeaderEpochs::default())?;
+            let mut verifier = self.verifier(segment)?;
             while let Some(piece) = verifier.next_piece().await? {
                 let is_behind = segment > base || verifier.position() > position;
                 if is_behind && matches!(piece, Piece::Batch(_)) {
@@ -73,9 +54,10 @@ impl<E: Env> UnopenedLog<E> {
         Ok(false)
     }
 
-    fn verifier(&self, base: Offset, epochs: LeaderEpochs) -> io::Result<SegmentVerifier<E>> {
+    fn verifier(&self, base: Offset) -> io::Result<SegmentVerifier<E>> {
         let view = self.view();
         let segment = base..view.segment_for(base).end;
+        let epochs = LeaderEpochs::default();
         let expected = Expected { log_start: Offset(0), segment, has_gaps: self.has_gaps, epochs };
         SegmentVerifier::new(view, expected)
     }

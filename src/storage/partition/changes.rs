@@ -64,7 +64,7 @@ impl ChangedPartitions {
         std::mem::take(&mut self.lock().used)
     }
 
-    pub(crate) fn add_reported(&self, id: TopicIdPartition, base: Offset) {
+    pub(super) fn add_reported(&self, id: TopicIdPartition, base: Offset) {
         self.lock().reported.insert((id, base));
         self.has_report.notify_one();
     }

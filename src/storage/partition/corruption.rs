@@ -15,7 +15,6 @@ use crate::env::erased::DynEnv;
 use crate::env::{Branches, Env};
 use crate::log::patch::{Excerpt, PatchRules};
 use crate::log::read::{FileSlice, ReadError};
-use crate::log::unopened::refill::RefillableHoles;
 use crate::log::verify::{Hole, Piece, SegmentVerifier};
 use crate::partition::changes::ChangedPartitions;
 use crate::partition::fetch::FetchError;
@@ -80,14 +79,6 @@ pub struct ScrubCursor {
 pub struct ScrubStep {
     pub bytes: u64,
     pub is_intact: bool,
-}
-
-impl Survey {
-    /// The files of a log that is not open have only one layout.
-    pub(crate) fn of_unopened(base: Offset, found: RefillableHoles) -> Survey {
-        let RefillableHoles { size_bytes, holes, rules } = found;
-        Survey { base, size_bytes, holes, rules, version: LayoutVersion::default() }
-    }
 }
 
 impl ScrubCursor {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use tokio::sync::OwnedRwLockReadGuard;
 
-use crate::directory::flusher::Flusher;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::disk::Disk;
@@ -78,7 +77,7 @@ impl Partition {
         self: &'a Arc<Self>,
         survey: &'a Survey,
     ) -> Result<SegmentRepair<'a>, RepairError> {
-        check_room(&self.env, &self.flusher, survey.size_bytes)?;
+        self.check_room(survey.size_bytes)?;
         let paused = self.pause_retention().await.ok_or(RepairError::Busy)?;
         let stays = self.hold_directory().ok_or(RepairError::Busy)?;
         let _alone = self.hold_segments().await;
@@ -97,15 +96,15 @@ impl Partition {
         let rewrite = begun.ok_or(RepairError::Busy)?;
         Ok(SegmentRepair { partition: self, survey, rewrite, _paused: paused, _stays: stays })
     }
-}
 
-/// A repair must not be the reason that a disk is full.
-pub(crate) fn check_room(env: &DynEnv, flusher: &Flusher, bytes: u64) -> Result<(), RepairError> {
-    let needed = bytes + SPARE_BYTES;
-    let space = env.disk().space(flusher.directory())?;
-    match flusher.reserve().is_intact() && space.usable_bytes >= needed {
-        true => Ok(()),
-        false => Err(RepairError::NoRoom(needed)),
+    /// A repair must not be the reason that a disk is full.
+    fn check_room(&self, bytes: u64) -> Result<(), RepairError> {
+        let needed = bytes + SPARE_BYTES;
+        let space = self.env.disk().space(self.flusher.directory())?;
+        match self.flusher.reserve().is_intact() && space.usable_bytes >= needed {
+            true => Ok(()),
+            false => Err(RepairError::NoRoom(needed)),
+        }
     }
 }
 
@@ -118,8 +117,8 @@ impl SegmentRepair<'_> {
     /// Appends batches of the patch for the last hole.
     pub async fn fill(&mut self, batches: &[Batch]) -> Result<(), RepairError> {
         self.partition.lock().check_unchanged_since(self.survey)?;
-        let bytes = batches.iter().map(|batch| u64::from(batch.size_bytes())).sum();
-        check_room(&self.partition.env, &self.partition.flusher, bytes)?;
+        self.partition
+            .check_room(batches.iter().map(|batch| u64::from(batch.size_bytes())).sum())?;
         Ok(self.rewrite.fill(batches).await?)
     }
 

@@ -6,7 +6,7 @@
 //! | 2. What remains of the earlier log is renamed as a stray | no log |
 //! | 3. `log/recovery` repairs or creates the files, and syncs them | the log, and recovers it again |
 //!
-//! Only then is the replica served. A damaged one answers KAFKA_STORAGE_ERROR until it was repaired or copied again. On a full
+//! Only then is the replica served. A damaged one answers KAFKA_STORAGE_ERROR until it was copied again. On a full
 //! disk it waits for space.
 
 use std::collections::BTreeMap;
@@ -49,13 +49,11 @@ pub struct LogToOpen {
     pub topic: Arc<Topic>,
     pub index: i32,
     pub(super) located: LocatedLog,
-    pub(super) config: Arc<TopicConfig>,
+    config: Arc<TopicConfig>,
     /// `None` if the replica is new, and so has acknowledged nothing.
     last_stop: Option<LastStop>,
     /// Why the damaged log could not be set aside.
     pub(super) last_error: Option<String>,
-    /// The damaged log is neither reported as lost nor set aside yet, because a repair of one segment may be enough.
-    pub awaits_repair: bool,
 }
 
 impl LogToOpen {
@@ -130,7 +128,6 @@ impl Storage {
             located,
             config,
             last_error: None,
-            awaits_repair: false,
             last_stop,
         })
     }
@@ -316,26 +313,13 @@ impl Storage {
                     why: open_error.to_string(),
                 });
                 match open_error {
-                    OpenError::Damaged { segment, .. } => {
-                        self.on_damage_found(opening, segment);
-                        return None;
-                    }
+                    OpenError::Damaged { .. } => ReplicaEvent::DamageFound(Box::new(opening)),
                     _ => ReplicaEvent::OpenFailed,
                 }
             }
         };
         self.partitions.apply(&directory, key, event);
         None
-    }
-
-    fn on_damage_found(&self, log: LogToOpen, segment: Offset) {
-        let id = log.id();
-        let directory = log.located.directory.clone();
-        let log = Box::new(LogToOpen { awaits_repair: true, ..log });
-
-        // The state comes first, because a report of a log that is not damaged is dropped.
-        self.partitions.apply(&directory, id, ReplicaEvent::DamageFound(log));
-        self.partitions.changes_in(&directory).add_reported(id, segment);
     }
 
     async fn open_log(

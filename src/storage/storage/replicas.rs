@@ -256,12 +256,6 @@ impl Replicas {
         self.inside(directory, |it| it.unsettled().filter_map(undeleted).collect())
     }
 
-    /// Whether the replica has left `directory`, and its log still has its name after an error.
-    pub(super) fn is_undeleted(&self, directory: &LogDirectory, id: TopicIdPartition) -> bool {
-        let logs = self.undeleted_in(directory);
-        logs.iter().any(|(topic_id, log)| (*topic_id, log.name.partition) == id)
-    }
-
     /// Returns when a log waits to be opened or deleted.
     pub async fn wait_for_retries(&self) {
         let is_retried = |state: &State| {

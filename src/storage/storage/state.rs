@@ -10,7 +10,7 @@ use crate::types::Instant;
 pub(super) enum ReplicaState<P, L, M> {
     /// It is opened when the disk allows that.
     Waiting(L),
-    /// It lacks synced records, and stays as it is until it is repaired, or another broker has them all.
+    /// It lacks synced records, and stays as it is until another broker has them all.
     Damaged(L),
     /// It could not be opened. The next change of its metadata causes another attempt.
     Failed,
@@ -39,8 +39,6 @@ pub(super) enum ReplicaEvent<P, L, M> {
     DamageFound(L),
     /// The damaged files were set aside.
     Quarantined(L),
-    /// The holes of a damaged segment were filled.
-    Repaired(L),
     MoveBegun(M),
     MoveAbandoned,
     /// It belongs on another broker, in another directory, or nowhere.
@@ -62,7 +60,7 @@ impl<P, L, M> ReplicaState<P, L, M> {
             (_, On::OpenFailed) if may_open => Failed,
             (_, On::DamageFound(log)) if may_open => Damaged(log),
             (Some(Damaged(_)), On::DamageFound(log)) => Damaged(log),
-            (Some(Damaged(_)), On::Quarantined(log) | On::Repaired(log)) => Waiting(log),
+            (Some(Damaged(_)), On::Quarantined(log)) => Waiting(log),
             (Some(Open(partition) | Moving(partition, _)), On::MoveBegun(to)) => {
                 Moving(partition, to)
             }

@@ -1,5 +1,4 @@
-//! Fetches intact batches for a repair: from the other replicas, from the object store, and last from
-//! the other brokers, on which a former replica may have left a stray log.
+//! Fetches intact batches for a repair: from the other replicas, and then from the object store.
 //!
 //! A Fetch cannot do that. Followers serve it only to consumers, who need ACLs on the topic, and it
 //! fails behind a corrupt header. Kafka and earlier releases refuse the call, and are no source.
@@ -43,11 +42,9 @@ impl<'a> Sources<'a> {
     pub fn new(cluster: &'a ClusterView, store: &'a StoreReader, id: TopicIdPartition) -> Self {
         let image = cluster.image();
         let replicas = image.partition(id.0, id.1).map_or(&[][..], |known| &known.replicas);
-        let others = image.brokers.keys().filter(|broker| !replicas.contains(broker));
 
         let mut sources: Vec<Source> = replicas.iter().copied().map(Source::Peer).collect();
         sources.push(Source::Store);
-        sources.extend(others.copied().map(Source::Peer));
         sources.retain(|source| match *source {
             Source::Peer(peer) => peer != cluster.node && image.active_epoch(peer).is_some(),
             Source::Store => true,

@@ -254,33 +254,17 @@ fn a_leader_whose_uncommitted_batch_is_corrupt_hands_over_and_truncates_it() {
     });
 }
 
+/// By then the high watermarks are checkpointed, and the recovery points are not.
+const HIGH_WATERMARKS_CHECKPOINTED: Duration = Duration::from_secs(7);
+
 #[test]
-fn a_quarantined_log_gives_its_leader_the_last_good_copy_of_a_batch() {
+fn corrupt_records_behind_the_recovery_points_of_all_replicas_cost_no_record() {
     run(async {
         let mut test = Written::on(&[1, 2, 3], &[]).await;
-        test.corrupt(1, 4, RECORDS);
-
-        // Both followers lose the ends of their logs, and only one has the leader's bad batch intact.
-        for (id, batches) in [(2, 7), (3, 2)] {
-            let disk = test.cluster.stop(id).await;
-            disk.put(Path::new(OLD), test.intact[..test.position(batches)].to_vec());
-            test.cluster.start_node(id, disk);
-            wait_until("the short log is quarantined", || test.has_stray(id)).await;
-        }
-
-        test.expect_all_records().await;
-    });
-}
-
-#[test]
-fn replicas_of_which_none_can_be_opened_repair_each_other() {
-    run(async {
-        let checkpoints = ("log.flush.offset.checkpoint.interval.ms", "1000");
-        let mut test = Written::on(&[1, 2, 3], &[checkpoints]).await;
-        sleep(Duration::from_secs(3)).await;
+        sleep(HIGH_WATERMARKS_CHECKPOINTED).await;
 
         test.crash_all(|test, id, disk| {
-            disk.flip_bit(Path::new(OLD), test.position(2 * id - 2) + MAGIC);
+            disk.flip_bit(Path::new(OLD), test.position(2 * id - 2) + RECORDS);
         })
         .await;
 
@@ -288,22 +272,21 @@ fn replicas_of_which_none_can_be_opened_repair_each_other() {
     });
 }
 
-/// By then the high watermarks are checkpointed, and the recovery points are not.
-const HIGH_WATERMARKS_CHECKPOINTED: Duration = Duration::from_secs(7);
-
 #[test]
-fn damage_behind_the_recovery_points_of_all_replicas_costs_no_record() {
+fn a_replica_that_cannot_be_opened_after_a_crash_of_all_is_copied_again() {
     run(async {
-        for byte in [OFFSET, LENGTH, EPOCH, LOW_EPOCH, MAGIC, RECORDS] {
+        for (damaged, byte) in [(1, OFFSET), (2, LENGTH), (3, EPOCH), (1, LOW_EPOCH), (1, MAGIC)] {
             let mut test = Written::on(&[1, 2, 3], &[]).await;
             sleep(HIGH_WATERMARKS_CHECKPOINTED).await;
 
             test.crash_all(|test, id, disk| {
-                disk.flip_bit(Path::new(OLD), test.position(2 * id - 2) + byte);
+                if id == damaged {
+                    disk.flip_bit(Path::new(OLD), test.position(4) + byte);
+                }
             })
             .await;
 
-            test.expect_whole().await;
+            test.expect_all_records().await;
         }
     });
 }
@@ -339,24 +322,6 @@ fn the_only_copy_is_opened_when_it_is_cut_at_its_damage_as_the_manual_says() {
 
         let read = timeout(PATIENCE, test.cluster.read(&test.old, 4)).await;
         assert_eq!(read.expect("the log is opened"), test.writer.written[..4]);
-    });
-}
-
-#[test]
-fn a_replica_that_has_lost_its_end_does_not_outvote_those_that_await_a_repair() {
-    run(async {
-        for short in 1..=3 {
-            let mut test = Written::on(&[1, 2, 3], &[]).await;
-            sleep(HIGH_WATERMARKS_CHECKPOINTED).await;
-
-            test.crash_all(|test, id, disk| {
-                let (batch, byte) = if id == short { (9, RECORDS) } else { (2 * id, MAGIC) };
-                disk.flip_bit(Path::new(OLD), test.position(batch) + byte);
-            })
-            .await;
-
-            test.expect_whole().await;
-        }
     });
 }
 
