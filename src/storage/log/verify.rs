@@ -55,6 +55,8 @@ pub struct Hole {
     pub has_valid_headers: bool,
     /// Its bytes can be read, and have the right offsets, so they mislead no consumer.
     pub may_be_sent: bool,
+    /// Nothing is wrong but that an intact batch begins later than expected.
+    pub is_gap: bool,
     /// The largest timestamp of the records just before it. `None` at the start of the log.
     pub previous_timestamp_ms: Option<i64>,
     pub cause: String,
@@ -255,12 +257,18 @@ impl<E: Env> SegmentVerifier<E> {
         match self.inspect(&hole).await {
             Some(Flaw::Checksum) => Hole { has_valid_headers: true, may_be_sent: true, ..hole },
             Some(Flaw::Epoch) => Hole { may_be_sent: true, ..hole },
-            None => Hole { may_be_sent: self.has_only_gaps(&hole).await, ..hole },
+            None if self.has_only_gaps(&hole).await => {
+                // A read that has failed only once leaves such a hole, too.
+                let first = self.file.header(hole.bytes.start).await;
+                let is_gap = first.is_ok_and(|first| first.base_offset() > hole.offsets.start);
+                Hole { may_be_sent: true, is_gap, ..hole }
+            }
+            None => hole,
         }
     }
 
     /// Whether all batches in the hole are intact and in order. A flipped offset overlaps another
-    /// batch, so such gaps are those of a compaction whose checkpoint was lost.
+    /// batch, so such gaps are those of a compaction that no checkpoint records.
     async fn has_only_gaps(&mut self, hole: &Hole) -> bool {
         let mut position = hole.bytes.start;
         let mut next = hole.offsets.start;
@@ -286,6 +294,7 @@ impl<E: Env> SegmentVerifier<E> {
             is_last: position == self.file.size(),
             has_valid_headers: false,
             may_be_sent: false,
+            is_gap: false,
             previous_timestamp_ms: self.previous_timestamp_ms,
             cause: cause.to_string(),
         };

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -184,7 +185,7 @@ impl Partition {
     }
 
     /// Reads the segment at `base`. Its report ends if it has no holes, or if it is gone (`None`).
-    pub async fn survey(&self, base: Offset) -> io::Result<Option<Survey>> {
+    pub async fn survey(self: &Arc<Self>, base: Offset) -> io::Result<Option<Survey>> {
         loop {
             let opened = self.open_verifier(base).await?;
             let Some((mut verifier, version)) =
@@ -206,6 +207,17 @@ impl Partition {
 
             let mut state = self.lock();
             if state.layout_version() != version || state.log.first_base() > base {
+                continue;
+            }
+
+            // Kafka's followers copy the gaps of a formerly compacted topic without a checkpoint.
+            // Our own repair leaves a gap only for a truncation, which may have been called off.
+            if !verifier.expected.has_gaps
+                && holes.iter().any(|hole| hole.is_gap)
+                && state.reported.blocked_truncation.is_none()
+            {
+                state.log.allow_gaps();
+                self.mark_changed(&mut state);
                 continue;
             }
 

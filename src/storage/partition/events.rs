@@ -180,6 +180,12 @@ impl Partition {
             _ => from,
         };
         self.queue_survey(state, from);
+
+        // Only the survey can tell damage from old gaps, and the repair logs what it finds.
+        if matches!(error, ReadError::Damaged { .. }) && !state.log.has_gaps() {
+            return;
+        }
+
         let (segment, next) = state.log.segment_of(from);
         if state.damage_reported.insert(segment) {
             let file = format!("{:020}.log", segment.0);

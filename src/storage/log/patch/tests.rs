@@ -38,6 +38,7 @@ fn patch(damaged_batches: u64, rules: &PatchRules) -> Patch {
         is_last: false,
         has_valid_headers: false,
         may_be_sent: false,
+        is_gap: false,
         previous_timestamp_ms: Some(WRITTEN_MS),
         cause: String::new(),
     };

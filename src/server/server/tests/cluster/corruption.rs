@@ -342,3 +342,23 @@ fn a_start_finishes_the_removal_of_a_moved_replica() {
         wait_until("the removed log is deleted", || !test.has_files(2)).await;
     });
 }
+
+#[test]
+fn the_gaps_of_a_formerly_compacted_topic_are_read_and_copied() {
+    run(async {
+        let mut test = Written::on(&[1], &[]).await;
+        let kept = [2, 3, 5, 7, 9];
+        let batch = |nth: usize| &test.intact[test.position(nth)..test.position(nth + 1)];
+        let compacted = kept.map(batch).concat();
+
+        let disk = test.cluster.stop(1).await;
+        disk.put(Path::new(OLD), compacted.clone());
+        test.cluster.start_node(1, disk);
+
+        let read = timeout(PATIENCE, test.cluster.read(&test.old, kept.len())).await;
+        assert_eq!(read.expect("all are served"), kept.map(|nth| test.writer.written[nth].clone()));
+
+        test.cluster.begin_move(&test.old, &[1, 2]).await;
+        wait_until("the log is copied", || test.segment(2) == compacted).await;
+    });
+}
