@@ -180,6 +180,12 @@ def test_a_start_answers_rightly_or_names_the_file(node, kind, damage):
     folders = ["__cluster_metadata-0"] if kind == "MetadataSegment" else ["t-0", "compacted-0", ".", "__cluster_metadata-0"]
     file = next(file for folder in folders for file in sorted((node.data / folder).glob(KINDS[kind])))
     DAMAGES[damage](file)
+    if (kind, damage) == ("LogStarts", "missing"):
+        # A node that has never trimmed a log lacks the file, too.
+        node.start()
+        wait_until(lambda: leaders(node, "t"))
+        assert committed_records(node) == [0, *RIGHT["committed"]]
+        return
 
     try:
         node.start()
@@ -226,7 +232,14 @@ def test_flipped_bits_on_a_leader_do_not_reach_its_followers(new_cluster):
     [offsets] = damaged.data.glob("__consumer_offsets-0/*.log")
     flip(offsets, offsets.read_bytes().index(struct.pack(">q", GROUP_OFFSET)) + 6)
 
+    with pytest.raises(RuntimeError):
+        damaged.start()
+    assert str(starts) in damaged.log.read_text()
+
+    # The node learns the start from the leader.
+    starts.unlink()
     damaged.start()
+    wait_until(lambda: starts.exists() and "t 0 1\n" in starts.read_text())
     for topic in ("t", "__consumer_offsets"):
         elect_preferred(damaged, topic)
     wait_until(lambda: answers_all(*cluster.nodes.values()))

@@ -69,18 +69,6 @@ def test_old_gaps_do_not_pass_for_damage_without_the_cleaner_checkpoint(node, da
     assert committed_records(node) == COMPACTED
 
 
-def test_old_gaps_hide_no_record_when_the_copy_of_that_checkpoint_is_lost_too(node):
-    compact(node)
-    set_policy(node, "delete")
-    node.stop()
-
-    for file in node.data.glob("cleaner-offset-checkpoint*"):
-        file.unlink()
-
-    start_and_scrub(node, min(node.data.glob("t-0/*.log")))
-    assert committed_records(node) == COMPACTED
-
-
 def test_an_outdated_copy_of_the_log_starts_deletes_nothing(node):
     node.stop()
     # Kafka and earlier releases write no checksum, and leave the copy alone when a topic is created again.

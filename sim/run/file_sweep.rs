@@ -90,6 +90,7 @@ enum Moment {
 enum Verdict {
     Right,
     RefusedByName,
+    OutsideFaultModel,
 }
 
 /// What each case begins with.
@@ -204,6 +205,7 @@ impl Sweep {
                 match self.play(&prepared, case).await {
                     Ok(Verdict::Right) => tally.right += 1,
                     Ok(Verdict::RefusedByName) => tally.refused += 1,
+                    Ok(Verdict::OutsideFaultModel) => {}
                     Err(evidence) => tally.failed.push(FailedCase {
                         evidence: format!("{name}: {evidence}"),
                         log: self.log.text().clone(),
@@ -253,6 +255,9 @@ impl Sweep {
         if case.moment != Moment::WhileRunning {
             self.damage(victim, &mut case);
         }
+        if self.has_lost_log_starts(victim, &case.path) {
+            return Ok(Verdict::OutsideFaultModel);
+        }
         (0..self.nodes).for_each(|node| self.world.start(node));
         self.hand_back(victim).await?;
         if case.moment == Moment::WhileRunning {
@@ -282,6 +287,13 @@ impl Sweep {
             true => Ok(Verdict::RefusedByName),
             false => Err(format!("no message names the file: {refusal}")),
         }
+    }
+
+    /// A node that has never trimmed a log looks the same, so trimmed records are served again.
+    fn has_lost_log_starts(&self, node: usize, path: &Path) -> bool {
+        let is_empty = |volume: &Volume| volume.find(path).is_none_or(|file| volume.len(file) == 0);
+        FileKind::of(path) == Some(FileKind::LogStarts)
+            && self.world.disk(node).with_volume(is_empty)
     }
 
     fn damage(&self, node: usize, case: &mut Case) {

@@ -96,37 +96,20 @@ impl LogDirectory {
         self.flusher.condition()
     }
 
-    /// Reads the checkpoints. An invalid one is logged, and its copy or nothing is used instead.
+    /// Reads the checkpoints. An invalid one is logged and ignored, unless it has the log starts.
     pub async fn open(
         env: &DynEnv,
         directory: DirectoryFiles,
     ) -> Result<LogDirectory, DirectoryError> {
         let mut offsets = BTreeMap::new();
-        let mut outdated = BTreeSet::new();
         let mut foreign = BTreeSet::new();
         for which in OffsetCheckpoint::ALL {
-            let file = read_checkpoint(&directory, which.file_name()).await?;
+            let file = read_checkpoint(&directory, which).await?;
             if file.as_ref().is_some_and(|file| file.is_foreign) {
                 foreign.insert(which);
             }
 
-            let mut stored = file.map(|file| file.offsets);
-            let copy = match which.copy_name() {
-                Some(name) => read_checkpoint(&directory, name).await?.map(|file| file.offsets),
-                None => None,
-            };
-
-            if which.copy_name().is_some() && stored != copy {
-                outdated.insert(which);
-                // Kafka and earlier releases leave the copies of checkpoints as they were.
-                if foreign.contains(&OffsetCheckpoint::RecoveryPoint) {
-                    outdated.insert(OffsetCheckpoint::RecoveryPoint);
-                } else if stored.is_none() {
-                    let path = directory.path().join(which.file_name());
-                    warn!(file = %path.display(), "a checkpoint is missing or invalid, and its copy is used");
-                    stored = copy;
-                }
-            }
+            let stored = file.map(|file| file.offsets);
             offsets.insert(which, Arc::new(stored.unwrap_or_default()));
         }
         let path = directory.path();
@@ -136,13 +119,12 @@ impl LogDirectory {
 
         let was_foreign = foreign.contains(&OffsetCheckpoint::RecoveryPoint)
             || foreign.contains(&OffsetCheckpoint::Replication);
-        // Otherwise the files of an idle directory would never get their checksums.
-        outdated.extend(&foreign);
 
         let mut opened = LogDirectory::new(env, directory, offsets, metadata_offset);
         opened.has_synced_high_watermarks = !foreign.contains(&OffsetCheckpoint::Replication);
         opened.was_foreign = was_foreign;
-        opened.written().unwritten = outdated;
+        // Otherwise the files of an idle directory would never get their checksums.
+        opened.written().unwritten = foreign;
         Ok(opened)
     }
 
@@ -337,9 +319,13 @@ impl LogDirectory {
 
 async fn read_checkpoint(
     directory: &DirectoryFiles,
-    name: &str,
+    which: OffsetCheckpoint,
 ) -> Result<Option<StoredOffsets>, DirectoryError> {
-    match directory.read_offsets_in(name).await {
+    match directory.read_offsets_in(which.file_name()).await {
+        // No batch says where its log starts, so deleted records would be served again.
+        Err(DirectoryError::Malformed { path, error }) if which == OffsetCheckpoint::LogStart => {
+            Err(DirectoryError::CorruptLogStarts { path, error })
+        }
         Err(error @ DirectoryError::Malformed { .. }) => {
             warn!(%error, "invalid checkpoint ignored: recovery takes longer");
             Ok(None)

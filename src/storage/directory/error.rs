@@ -31,6 +31,12 @@ pub enum DirectoryError {
     #[error("{}: {error}", path.display())]
     Malformed { path: PathBuf, error: FormatError },
     #[error(
+        "{}: {error}. Restore the file, or remove it: records that were trimmed may then be served \
+         again, until this node learns the start from a leader or you trim them again",
+        path.display()
+    )]
+    CorruptLogStarts { path: PathBuf, error: FormatError },
+    #[error(
         "{} is in use: another broker holds its lock. Stop that one, or choose another directory",
         path.display()
     )]

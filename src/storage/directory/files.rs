@@ -291,11 +291,7 @@ impl DirectoryFiles {
         offsets: &Offsets,
     ) -> Result<(), DirectoryError> {
         let text = offset_checkpoint::render_offsets(offsets);
-        self.replace(which.file_name(), &text).await?;
-        match which.copy_name() {
-            Some(copy) => self.replace(copy, &text).await,
-            None => Ok(()),
-        }
+        self.replace(which.file_name(), &text).await
     }
 
     /// Two histories may use the same leader epochs, so replicas could not find out where they differ.

@@ -65,16 +65,6 @@ impl OffsetCheckpoint {
         OffsetCheckpoint::Cleaner,
     ];
 
-    /// Two files are stored twice. Without them deleted records would come back, and the gaps of an
-    /// earlier compaction would pass for damage.
-    pub fn copy_name(self) -> Option<&'static str> {
-        match self {
-            OffsetCheckpoint::LogStart => Some("log-start-offset-checkpoint.copy"),
-            OffsetCheckpoint::Cleaner => Some("cleaner-offset-checkpoint.copy"),
-            OffsetCheckpoint::RecoveryPoint | OffsetCheckpoint::Replication => None,
-        }
-    }
-
     pub fn file_name(self) -> &'static str {
         match self {
             OffsetCheckpoint::RecoveryPoint => "recovery-point-offset-checkpoint",
