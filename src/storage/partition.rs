@@ -197,7 +197,6 @@ impl Partition {
             is_outdated: AtomicBool::new(false),
             state: Mutex::new(StoredState::Unpacked(Box::new(state), Usage::Unlisted)),
         };
-        partition.check_first_segment();
         Arc::new(partition)
     }
 

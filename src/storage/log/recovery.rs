@@ -33,6 +33,7 @@ use crate::types::{LeaderEpoch, Offset, TopicId};
 mod epoch_check;
 pub(super) mod listing;
 pub(super) mod load;
+mod lost_start;
 pub(super) mod replay;
 mod segments;
 mod txn_indexes;
@@ -78,7 +79,7 @@ pub struct KnownState {
 pub struct RecoveredLog<E: Env> {
     pub log: Log<E>,
     pub report: RecoveryReport,
-    /// The segments in which recovery has kept a batch with a wrong checksum.
+    /// The segments that are missing, or in which recovery has kept a batch with a wrong checksum.
     pub corrupt_segments: Vec<Offset>,
 }
 
@@ -221,6 +222,12 @@ struct LoadedSegments<F> {
     index_files: Option<Vec<F>>,
 }
 
+impl<F> LoadedSegments<F> {
+    fn first_base(&self) -> Offset {
+        self.closed.first().map_or(self.last.base, |closed| closed.base)
+    }
+}
+
 impl<E: Env> Opening<'_, E> {
     async fn run(
         &self,
@@ -231,7 +238,7 @@ impl<E: Env> Opening<'_, E> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             other => Some(other.map_err(|error| self.io(error))?),
         };
-        let Some(listing) = listing else { return self.create(report) };
+        let Some(mut listing) = listing else { return self.create(report) };
         if listing.is_deleted {
             return Err(OpenError::Deleted { dir: self.dir.to_owned() });
         }
@@ -240,12 +247,16 @@ impl<E: Env> Opening<'_, E> {
             return self.create(report);
         }
         let recorded = self.read_checksums(&listing).await.map_err(|error| self.io(error))?;
-        let loaded = self.load(&listing, &recorded, &mut report, corrupt_segments).await?;
+        let mut loaded = self.load(&listing, &recorded, &mut report, corrupt_segments).await?;
         let (start, end) = (self.known.log_start, loaded.last.end);
         if end < start || (end == start && self.known.is_start_uncommitted) {
             // All its records were deleted. They may have diverged, so their producers are forgotten, too.
             return self.start_anew(&listing, report);
         }
+
+        let replaced = self.replace_lost_start(&mut listing, &mut loaded).await;
+        corrupt_segments.extend(replaced.map_err(|error| self.io(error))?);
+
         let mut log = self.assemble(loaded, &listing, &recorded, &mut report).await?;
         if listing.has_checksums {
             log.pending_checkpoint.on_checksums_found();
@@ -339,15 +350,12 @@ impl<E: Env> Opening<'_, E> {
         recorded: &LogChecksums,
         report: &mut RecoveryReport,
     ) -> Result<Log<E>, OpenError> {
+        let start = self.start_of(&loaded);
+        let first_base = loaded.first_base();
         let LoadedSegments { closed, last, mut epochs, epochs_changed, index_files } = loaded;
         let has_empty_epoch = epochs.truncate_end(last.end);
         let scanned = index_files.is_some();
-        let first_base = closed.first().map_or(last.base, |closed| closed.base);
-        // After a clean stop the first epoch begins at the start of the log. If it begins later, records
-        // are missing.
-        let first_epoch = epochs.entries().first().filter(|_| self.known.clean_shutdown);
-        let begins = first_epoch.map_or(first_base, |first| first.start.min(first_base));
-        let (start, end) = (self.known.log_start.max(begins), last.end);
+        let end = last.end;
         let active = ActiveSegment::reopened(last, None, self.now_ms);
         let unwritten_indexes = report.unwritten_indexes.clone();
         let mut segments = Segments::new(&self.env, self.dir, closed, active, unwritten_indexes);

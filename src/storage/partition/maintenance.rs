@@ -339,15 +339,6 @@ impl Partition {
         });
     }
 
-    /// Checks that the first segment is not missing.
-    pub(super) fn check_first_segment(&self) {
-        let mut state = self.lock();
-        let start = state.log.start();
-        if start < state.log.first_base() {
-            self.report_damage(&mut state, start, &ReadError::SegmentMissing);
-        }
-    }
-
     fn on_measured(&self, measurements: Measurements) {
         let mut state = self.lock();
         for (base, error) in state.log.on_measured(measurements) {

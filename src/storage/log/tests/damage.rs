@@ -11,6 +11,7 @@ use crate::log::retention::SegmentSummary;
 use crate::log::segment::{FileKind, deleted_segment_path, segment_path};
 use crate::log::txn_index::AbortedTxn;
 use crate::log::txn_marker::TxnMarker;
+use crate::log::verify::Piece;
 use crate::types::ProducerIdAndEpoch;
 
 const TRANSACTIONS: i64 = 11;
@@ -394,5 +395,23 @@ fn an_unreadable_first_snapshot_is_not_given_up() {
 
         assert!(log.producers_at(log.first_base()).await.is_err());
         assert!(log.env().disk().contents(&snapshot).is_some());
+    });
+}
+
+#[test]
+fn a_first_segment_that_is_lost_with_its_indexes_is_one_hole() {
+    run(async {
+        let mut stored = Stored::new().await;
+        stored.files.retain(|(path, _)| !path.to_str().unwrap().contains("00000."));
+
+        for (cleaned_end, start) in [(None, 0), (None, 3), (Some(Offset(0)), 0)] {
+            stored.known.cleaned_end = cleaned_end;
+            stored.known.log_start = Offset(start);
+            let log = stored.open(true).await;
+            assert_eq!(log.start(), Offset(start));
+
+            let piece = log.verifier(log.start()).unwrap().next_piece().await.unwrap();
+            assert!(matches!(piece, Some(Piece::Hole(hole)) if hole.offsets.start == Offset(0)));
+        }
     });
 }

@@ -362,3 +362,27 @@ fn the_gaps_of_a_formerly_compacted_topic_are_read_and_copied() {
         wait_until("the log is copied", || test.segment(2) == compacted).await;
     });
 }
+
+#[test]
+fn the_oldest_segments_come_back_after_an_operator_has_removed_them() {
+    run(async {
+        let options = [("log.index.size.max.bytes", "24"), ("log.index.interval.bytes", "1")];
+        let mut test = Written::on(&[1, 2, 3], &options).await;
+        let disk = test.cluster.stop(1).await;
+
+        let dir = Path::new(OLD).parent().unwrap();
+        let mut segments = disk.paths();
+        segments.retain(|path| path.starts_with(dir) && path.extension() == Some("log".as_ref()));
+        let mut removed = Vec::new();
+        for segment in &segments[..2] {
+            removed.extend(disk.contents(segment).unwrap());
+            for ending in ["log", "index", "timeindex"] {
+                disk.remove(&segment.with_extension(ending)).unwrap();
+            }
+        }
+
+        test.cluster.start_node(1, disk);
+        wait_until("the records are back", || test.segment(1) == removed).await;
+        assert!(!test.has_stray(1));
+    });
+}
