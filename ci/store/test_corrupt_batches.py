@@ -2,6 +2,7 @@
 
 import itertools
 import json
+from pathlib import Path
 
 from clusters import ask, wait_for_each, wait_until
 from commands import ottla
@@ -82,6 +83,22 @@ def test_a_batch_without_a_copy_is_reported_until_its_records_are_deleted(new):
     wait_until(lambda: "damaged replica" not in ottla(node, "cluster", "health", code=None).stdout)
     node.kill()
     assert consumed(node.start(), "t") == "kept\nnew\n"
+
+
+def test_the_retries_of_a_repair_do_not_read_the_segment_again(new):
+    node = new({"log.scrub.interval.ms": 0}).start()
+    ottla(node, "produce", "t", stdin=("x" * 500_000 + "\n") * 40)
+    node.stop()
+    batch = stored_batches(node, "t-0")[0]
+    batch.corrupt(FIELDS[-1])
+
+    # The error is logged after the third attempt.
+    node.settings["log.scrub.interval.ms"] = 3000
+    node.start()
+    wait_until(lambda: "cannot be repaired" in node.log.read_text())
+
+    read_bytes = int(Path(f"/proc/{node.process.pid}/io").read_text().split()[1])
+    assert read_bytes < 3 * batch.segment.stat().st_size
 
 
 def test_the_cleaner_has_a_batch_repaired_from_peers_that_have_compacted_it(new):

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
+use std::io;
 use std::sync::Arc;
 
 use ottla_base::{error, warn};
@@ -22,6 +23,7 @@ use crate::log::cleaner::CleanError;
 use crate::log::patch::{Fit, Patch};
 use crate::log::segment::{FileKind, segment_path};
 use crate::log::verify::Hole;
+use crate::partition::Partition;
 use crate::partition::corruption::Survey;
 use crate::partition::repair::{RepairError, SegmentRepair};
 use crate::peers::cluster::ClusterView;
@@ -97,7 +99,7 @@ impl BatchRepair {
             segment_path(&directory.files.path().join(partition.to_string()), base, FileKind::Log);
         let file = file.display();
 
-        let survey = match partition.survey(base).await {
+        let survey = match self.survey(partition, segment, schedule).await {
             Ok(Some(survey)) => survey,
             Ok(None) => return self.on_settled(segment, 0, schedule),
             Err(error) => {
@@ -125,7 +127,11 @@ impl BatchRepair {
         if let RepairError::Rewrite(CleanError::Write(error)) = &error {
             directory.flusher.on_error(error, None);
         }
-        let failure = schedule.on_failed(segment, survey.size_bytes, self.now());
+
+        let has_copied = matches!(error, RepairError::Rewrite(_));
+        let own_bytes =
+            if has_copied { survey.size_bytes } else { hole.bytes.end - hole.bytes.start };
+        let failure = schedule.on_failed(segment, own_bytes + sources.fetched_bytes(), self.now());
         if failure.is_log_due {
             log_unrepaired(partition, &file, hole, &error);
         }
@@ -133,6 +139,23 @@ impl BatchRepair {
             self.unrepaired.lock().insert(segment, partition.to_string());
             hand_over::try_hand_over(&self.cluster, partition, hole, &mut sources).await;
         }
+    }
+
+    async fn survey(
+        &self,
+        partition: &Arc<Partition>,
+        segment: SegmentId,
+        schedule: &mut Schedule,
+    ) -> io::Result<Option<Arc<Survey>>> {
+        if let Some(recent) = schedule.recent_survey(segment, self.now())
+            && partition.is_survey_current(&recent).await
+        {
+            return Ok(Some(recent));
+        }
+
+        let (_, base) = segment;
+        let survey = partition.survey(base).await?.map(Arc::new);
+        Ok(survey.inspect(|survey| schedule.on_surveyed(segment, survey.clone(), self.now())))
     }
 
     /// Fills at least one hole. Returns the bytes that it has fetched.

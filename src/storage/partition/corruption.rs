@@ -241,6 +241,28 @@ impl Partition {
         }
     }
 
+    /// Whether `survey` still describes its segment. This reads only the first hole, which a read
+    /// error that has passed, or a restored file, has closed.
+    pub async fn is_survey_current(&self, survey: &Survey) -> bool {
+        let Some(known) = survey.holes.first() else { return false };
+        let Ok(Some((mut verifier, _))) = self.open_verifier(survey.base).await else {
+            return false;
+        };
+
+        verifier.resume(known.bytes.start, known.offsets.start);
+        let Ok(Some(Piece::Hole(found))) = verifier.next_piece().await else { return false };
+
+        let state = self.lock();
+        let expected = &survey.rules.expected;
+        found.bytes == known.bytes
+            && found.offsets == known.offsets
+            && state.check_unchanged_since(survey).is_ok()
+            && state.blocked_truncation().is_none_or(|to| to == survey.rules.needed_end)
+            && state.log.start() == expected.log_start
+            && state.log.has_gaps() == expected.has_gaps
+            && state.log.cleaned_end().unwrap_or_default() == survey.rules.cleaned_end
+    }
+
     /// The first intact batches of `offsets`, whether they are committed or not. They end at a hole,
     /// which is reported. `None` if the replica cannot be read now.
     pub async fn read_intact(&self, offsets: Range<Offset>) -> Option<ReplicaExcerpt> {

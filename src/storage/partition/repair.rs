@@ -59,7 +59,7 @@ pub struct SegmentRepair<'a> {
 }
 
 impl State {
-    fn check_unchanged_since(&self, survey: &Survey) -> Result<(), RepairError> {
+    pub(super) fn check_unchanged_since(&self, survey: &Survey) -> Result<(), RepairError> {
         // Records that were about to be truncated are needed again under another leader.
         let needed_end = self.blocked_truncation().unwrap_or(survey.rules.expected.segment.end);
         let is_unchanged = self.unavailable.is_none()

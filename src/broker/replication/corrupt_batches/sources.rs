@@ -30,6 +30,7 @@ pub(super) struct Sources<'a> {
     /// In the order in which they are asked.
     sources: Vec<Source>,
     store: &'a StoreReader,
+    fetched_bytes: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -49,7 +50,12 @@ impl<'a> Sources<'a> {
             Source::Peer(peer) => peer != cluster.node && image.active_epoch(peer).is_some(),
             Source::Store => true,
         });
-        Sources { cluster, id, sources, store }
+        Sources { cluster, id, sources, store, fetched_bytes: 0 }
+    }
+
+    /// The bytes of all answers, also of those that were of no use.
+    pub fn fetched_bytes(&self) -> u64 {
+        self.fetched_bytes
     }
 
     /// Adds the next batches to `patch`, from the first source whose copy it accepts.
@@ -89,7 +95,10 @@ impl<'a> Sources<'a> {
         let address = self.cluster.address_of(peer)?;
         let call = PeerCall::Batches(self.id, offsets);
         match self.cluster.call_peer(&address, "corrupt-batches", call, PEER_WAIT_MAX).await {
-            Ok(PeerReply::Batches(reply)) => Some(reply),
+            Ok(PeerReply::Batches(reply)) => {
+                self.fetched_bytes += reply.excerpt.batches.len() as u64;
+                Some(reply)
+            }
             Ok(_) => None,
             Err(_) => {
                 self.sources.retain(|source| *source != Source::Peer(peer));
@@ -104,6 +113,6 @@ impl<'a> Sources<'a> {
         if read.is_err() {
             self.sources.retain(|source| *source != Source::Store);
         }
-        read.ok()?
+        read.ok()?.inspect(|excerpt| self.fetched_bytes += excerpt.batches.len() as u64)
     }
 }
