@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import signal
 from pathlib import Path
 
 from clusters import ask, wait_for_each, wait_until
@@ -170,3 +171,20 @@ def test_a_start_names_committed_records_that_the_end_of_a_log_has_lost(new):
     stored_batches(node, "t-0")[1].corrupt(FIELDS[-1])
     assert consumed(node.start(), "t") == "kept\n"
     assert "committed records at the end of a log are missing" in node.log.read_text()
+
+
+def test_no_broker_can_stop_while_another_one_has_lasting_damage(new):
+    cluster = new(SCRUBBED, nodes=3).start()
+    create(cluster, "t", {"min.insync.replicas": 2}, "-r", 3)
+    ottla(cluster, "produce", "t", stdin="a")
+    wait_for_each(cluster.nodes.values(), lambda node: stored_batches(node, "t-0"))
+    wait_until(lambda: ottla(cluster, "cluster", "can-stop", 1, code=None).returncode == 0)
+
+    # No replica is repaired before all are corrupt.
+    for node in cluster.nodes.values():
+        node.process.send_signal(signal.SIGSTOP)
+        stored_batches(node, "t-0")[0].corrupt(FIELDS[-1])
+    for node in cluster.nodes.values():
+        node.process.send_signal(signal.SIGCONT)
+
+    wait_until(lambda: "damaged replica" in ottla(cluster, "cluster", "can-stop", 1, code=None).stdout)

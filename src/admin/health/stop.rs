@@ -61,6 +61,7 @@ impl Stop {
         }
 
         troubles.extend(self.of_partitions(&source, survey, &hosted).await?);
+        troubles.extend(self.of_damage(admin, survey).await);
         if survey.is_up(node) {
             troubles.extend(self.of_hidden(admin, survey, partitions).await?);
         } else if survey.unreachable.contains_key(&node) || !hosted.is_empty() {
@@ -109,6 +110,29 @@ impl Stop {
             .into_iter()
             .filter_map(|(kind, names)| Trouble::of_partitions(kind, outcome(kind), names));
         Ok(troubles.collect())
+    }
+
+    /// A damaged replica stays in the ISR, and the stop may take the last intact copy away. The
+    /// node's own damage does not count, because its remedy may need the stop.
+    async fn of_damage(self, admin: &Admin, survey: &Survey) -> Vec<Trouble> {
+        let is_broker = cluster::active(&survey.brokers).any(|broker| broker == self.node);
+        let others = Vec::from_iter(survey.up().filter(|broker| is_broker && *broker != self.node));
+
+        let mut found = Vec::new();
+        for (broker, report) in reports(admin, &others).await {
+            match report {
+                Ok(report) => {
+                    let troubles = report.unwrap_or_default().troubles.into_iter();
+                    let damage = troubles.filter(|trouble| trouble.kind == Kind::ReplicaDamaged);
+                    found.extend(damage.map(|trouble| trouble.on(broker)));
+                }
+                Err(error) => {
+                    let detail = format!("broker {broker} may have damaged replicas: {error}");
+                    found.push(Trouble::new(Kind::BrokerDown, detail).on(broker));
+                }
+            }
+        }
+        found
     }
 
     /// For the topics that the user may not describe. It fails if there are some, and the broker does not count them.
