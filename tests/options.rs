@@ -201,8 +201,11 @@ fn names_are_unique_and_documented() {
 /// `OTTLA_WRITE_DOCS=1` writes the pages instead.
 #[test]
 fn generated_docs_are_current() {
-    let pages =
-        [("docs/configuration.md", config::docs::page()), ("docs/apis.md", api::docs::page())];
+    let pages = [
+        ("docs/configuration.md", config::docs::page()),
+        ("docs/apis.md", api::docs::page()),
+        ("docs/files.md", ottla::directory::file_kinds::page()),
+    ];
     for (path, expected) in pages {
         if std::env::var_os("OTTLA_WRITE_DOCS").is_some() {
             fs::write(path, &expected).unwrap();

@@ -12,8 +12,8 @@ import sick_disks
 from clusters import ask, elect_preferred, leaders, wait_until
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 
-# The simulator's table of the kinds of files.
-KINDS = dict(re.findall(r'^    (\w+) "(.+)",$', (brokers.ROOT / "sim/world/disk/damage.rs").read_text(), re.MULTILINE))
+TABLE = (brokers.ROOT / "src/storage/directory/file_kinds.rs").read_text()
+KINDS = dict(re.findall(r'^    (\w+) "(.+)" \w+ Usual ', TABLE, re.MULTILINE))
 OPTIONS = {
     "log.retention.check.interval.ms": 20,
     "log.cleaner.backoff.ms": 20,

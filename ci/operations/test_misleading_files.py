@@ -69,18 +69,17 @@ def test_old_gaps_do_not_pass_for_damage_without_the_cleaner_checkpoint(node, da
     assert committed_records(node) == COMPACTED
 
 
-def test_an_outdated_copy_of_the_log_starts_deletes_nothing(node):
-    node.stop()
-    # Kafka and earlier releases write no checksum, and leave the copy alone when a topic is created again.
-    (node.data / "recovery-point-offset-checkpoint").write_text(f"0\n1\nt 0 {len(KEYS)}\n")
-    (node.data / "log-start-offset-checkpoint.copy").write_text("0\n1\nt 0 5\n")
-    (node.data / "log-start-offset-checkpoint").unlink(missing_ok=True)
+def test_retired_files_are_removed_unread(node):
+    node.kill()
+    names = ["log-start-offset-checkpoint.copy", "cleaner-offset-checkpoint.copy", "gap-end-offset-checkpoint"]
+    retired = [node.data / name for name in (*names, "t-0/partition.producers")]
+    for file in retired:
+        file.write_text("0\n1\nt 0 5\n")
 
-    # The second start finds recovery points that have a checksum again.
-    for _ in range(2):
-        node.start()
-        assert committed_records(node) == list(range(len(KEYS)))
-        node.stop()
+    node.start()
+    wait_until(lambda: leaders(node, "t"))
+    assert committed_records(node) == list(range(len(KEYS)))
+    assert not any(file.exists() for file in retired)
 
 
 def test_indexes_are_kept_when_a_flipped_bit_moves_a_batch_into_a_gap(node):

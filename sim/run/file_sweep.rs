@@ -4,7 +4,7 @@
 //! 2. A node that refuses an answer, or its start, has named the file.
 //! 3. In a cluster every question is answered in the end, also after the damaged node has died.
 //!
-//! The sweep fails if the node has a file that `FileKind` does not know, or lacks one of the kinds.
+//! The sweep fails if the node has a file that `FileKind` does not know, or lacks a usual kind.
 
 use std::io;
 use std::ops::Range;

@@ -32,6 +32,7 @@ pub(crate) mod delays;
 #[doc(hidden)]
 pub mod disk_errors;
 pub mod error;
+pub mod file_kinds;
 pub mod files;
 pub mod flusher;
 pub mod health;

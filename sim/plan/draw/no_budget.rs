@@ -184,7 +184,7 @@ impl Plan {
 
             self.add_fault(at_ms + 600, Fault::DamageFile { node, kind, damage });
             if prng.happens(0.4) {
-                let kind = *prng.pick(FileKind::ALL);
+                let kind = *prng.pick(&FileKind::usual());
                 let damage = *prng.pick(&FileDamage::ALL);
                 self.add_fault(at_ms + 600, Fault::DamageFile { node, kind, damage });
             }
@@ -357,7 +357,7 @@ mod tests {
                 drawn.insert((kind, damage));
             }
         }
-        assert_eq!(drawn.len(), FileKind::ALL.len() * FileDamage::ALL.len());
+        assert_eq!(drawn.len(), FileKind::usual().len() * FileDamage::ALL.len());
     }
 
     #[test]

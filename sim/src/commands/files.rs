@@ -37,7 +37,8 @@ fn parse_kind(name: &str) -> Result<FileKind, String> {
 }
 
 pub fn run(arguments: &Arguments) -> i32 {
-    let kinds = if arguments.kinds.is_empty() { FileKind::ALL } else { &arguments.kinds };
+    let usual = FileKind::usual();
+    let kinds = if arguments.kinds.is_empty() { &usual } else { &arguments.kinds };
     let sizes = arguments.nodes.as_deref().map_or(vec!["1", "3"], |nodes| vec![nodes]);
     let sweeps: Vec<(FileKind, &str)> =
         sizes.iter().flat_map(|nodes| kinds.iter().map(|kind| (*kind, *nodes))).collect();
@@ -82,6 +83,11 @@ fn run_in_process(arguments: &Arguments, kind: FileKind, nodes: &str) -> bool {
 }
 
 fn run_here(arguments: &Arguments, kind: FileKind, nodes: &str) -> bool {
+    if !FileKind::usual().contains(&kind) {
+        println!("files {}: skipped, because a node in ordinary use has none", name_of(kind));
+        return true;
+    }
+
     let seed = arguments.seed;
     let nodes = nodes.parse().expect("the command line allows only numbers");
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES);

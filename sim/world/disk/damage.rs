@@ -1,4 +1,4 @@
-//! The kinds of files in a node's directories, and the lasting damage that a disk does to a file.
+//! The lasting damage that a disk does to a file.
 
 use std::ops::Range;
 use std::path::Path;
@@ -9,60 +9,13 @@ use super::NodeDisk;
 use crate::prng::Prng;
 
 const SECTOR_BYTES: u64 = 512;
-const METADATA_LOG: &str = "__cluster_metadata-0";
 
 /// How often a flipped bit in a text file turns a digit into another one. Most other flips only
 /// make the file unparsable, which is the easy case.
 const CHANGES_NUMBER: f64 = 0.7;
 
-/// Each row has a kind, and the pattern of its names. A `*` stands at one end of a pattern.
-macro_rules! file_kinds {
-    ($($kind:ident $pattern:literal,)*) => {
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-        #[serde(rename_all = "snake_case")]
-        pub enum FileKind {
-            $($kind,)*
-        }
-
-        impl FileKind {
-            pub const ALL: &[FileKind] = &[$(FileKind::$kind,)*];
-
-            fn pattern(self) -> &'static str {
-                match self {
-                    $(FileKind::$kind => $pattern,)*
-                }
-            }
-        }
-    };
-}
-
-file_kinds! {
-    Segment "*.log",
-    OffsetIndex "*.index",
-    TimeIndex "*.timeindex",
-    TxnIndex "*.txnindex",
-    ProducerSnapshot "*.snapshot",
-    LeaderEpochs "leader-epoch-checkpoint",
-    PartitionMetadata "partition.metadata",
-    LogChecksums "partition.checksums",
-    RecoveryPoints "recovery-point-offset-checkpoint",
-    LogStarts "log-start-offset-checkpoint",
-    CheckpointCopy "*-offset-checkpoint.copy",
-    HighWatermarks "replication-offset-checkpoint",
-    CleanerOffsets "cleaner-offset-checkpoint",
-    MetadataOffset "metadata-offset-checkpoint",
-    MetaProperties "meta.properties",
-    CleanShutdown ".kafka_cleanshutdown",
-    Lock ".lock",
-    Reserve ".ottla-reserve-*",
-    MetadataSegment "*.log",
-    MetadataSnapshot "*.checkpoint",
-    QuorumState "quorum-state",
-    ProducerCopy "partition.producers",
-    GapEnds "gap-end-offset-checkpoint",
-    Journal "journal-*",
-    JournalMarker "unsynced-segments",
-}
+/// Plans name the kinds of the broker's own table.
+pub type FileKind = ottla::directory::file_kinds::FileKind;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -74,27 +27,6 @@ pub enum FileDamage {
     Zeros,
     Shortened,
     Missing,
-}
-
-impl FileKind {
-    /// `None` for a temporary file, and for a kind that the table lacks.
-    pub fn of(path: &Path) -> Option<FileKind> {
-        let name = path.file_name()?.to_str()?;
-        let kind = FileKind::ALL.iter().copied().find(|kind| kind.matches(name))?;
-
-        let is_metadata = path.parent()?.ends_with(METADATA_LOG);
-        match kind {
-            FileKind::Segment if is_metadata => Some(FileKind::MetadataSegment),
-            kind => Some(kind),
-        }
-    }
-
-    fn matches(self, name: &str) -> bool {
-        match self.pattern().split_once('*') {
-            Some((prefix, suffix)) => name.starts_with(prefix) && name.ends_with(suffix),
-            None => name == self.pattern(),
-        }
-    }
 }
 
 impl FileDamage {
@@ -187,17 +119,6 @@ mod tests {
 
     use super::*;
     use crate::disk::volume::Volume;
-
-    #[test]
-    fn a_file_is_known_by_its_name_and_a_segment_also_by_its_directory() {
-        let kind = |path| FileKind::of(Path::new(path));
-
-        assert_eq!(kind("/data/orders-0/00.log"), Some(FileKind::Segment));
-        assert_eq!(kind("/data/__cluster_metadata-0/00.log"), Some(FileKind::MetadataSegment));
-        assert_eq!(kind("/data/orders-0/00.timeindex"), Some(FileKind::TimeIndex));
-        assert_eq!(kind("/data/.ottla-reserve-3"), Some(FileKind::Reserve));
-        assert_eq!(kind("/data/orders-0/00.log.deleted"), None);
-    }
 
     #[test]
     fn a_bad_sector_stays_until_it_is_overwritten_or_cut_off() {

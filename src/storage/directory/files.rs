@@ -248,6 +248,9 @@ impl DirectoryFiles {
     /// A process that was killed may have created logs without syncing their directory. Their names are
     /// made durable here; the names inside each log, when that is opened.
     pub async fn take_clean_shutdown(&self) -> Result<Option<CleanShutdown>, DirectoryError> {
+        // Either way below syncs these removals, before the files could become outdated.
+        self.remove_retired_files()?;
+
         let path = self.path.join(CLEAN_SHUTDOWN);
         let disk = self.env.disk();
         let contents = atomic_write::read(disk, &path).await.map_err(io_error("read", &path))?;
@@ -261,6 +264,18 @@ impl DirectoryFiles {
         disk.remove(&path).map_err(io_error("remove", &path))?;
         disk.sync_dir(&self.path).await.map_err(io_error("sync", &self.path))?;
         Ok(parse_clean_shutdown(&contents))
+    }
+
+    /// After a rollback, the release that has written these files would believe them.
+    fn remove_retired_files(&self) -> Result<(), DirectoryError> {
+        let disk = self.env.disk();
+        for entry in disk.list(&self.path).map_err(io_error("list", &self.path))? {
+            if super::file_kinds::is_retired(&entry.name) {
+                let path = self.path.join(&entry.name);
+                disk.remove(&path).map_err(io_error("remove", &path))?;
+            }
+        }
+        Ok(())
     }
 
     /// Reads the entries of a checkpoint file; there are none if it is missing or empty. If it is

@@ -20,7 +20,7 @@ use crate::types::Offset;
 const CHANGING_ENDINGS: [&str; 3] = [".cleaned", ".swap", ".deleted"];
 
 /// Nobody updates this copy of a snapshot. After a rollback, an outdated one would be believed.
-pub(crate) const RETIRED_PRODUCER_COPY: &str = "partition.producers";
+const RETIRED_PRODUCER_COPY: &str = "partition.producers";
 
 /// The files that belong to the log.
 #[derive(Debug, Default, PartialEq)]
