@@ -6,6 +6,7 @@ import time
 import brokers
 import pytest
 from clusters import ask, leaders, wait_until
+from commands import ottla_json
 from confluent_kafka import Producer
 
 from .test_damaged_files import DAMAGES, checked, committed_records, flip
@@ -106,3 +107,12 @@ def test_the_checkpoints_of_an_idle_directory_get_their_checksums(node):
     node.start()
     node.stop()
     assert all("#crc32c" in file.read_text() for file in files)
+
+
+def test_stray_directories_are_counted_until_they_are_removed(node):
+    stray = node.data / f"gone-0.{0:032}-stray"
+    stray.mkdir()
+    assert ottla_json(node, "cluster", "disks")["strays"] == 1
+
+    stray.rmdir()
+    assert ottla_json(node, "cluster", "disks")["strays"] == 0

@@ -17,7 +17,7 @@ use crate::directory::files::{DirectoryFiles, StoredOffsets};
 use crate::directory::flusher::{FlushCounts, Flusher};
 use crate::directory::health::Health;
 use crate::directory::metadata_offset::MetadataOffsetFile;
-use crate::directory::name::TopicPartition;
+use crate::directory::name::{LogState, TopicPartition};
 use crate::directory::offset_checkpoint::{CheckpointOffsets, OffsetCheckpoint, Offsets};
 use crate::directory::reserve::ReserveUse;
 use crate::env::disk::{Disk, lock_of_writers};
@@ -91,6 +91,17 @@ impl LogDirectory {
 
     pub fn is_healthy(&self) -> bool {
         self.flusher.offline().is_none() && self.condition().health() == Health::Healthy
+    }
+
+    /// Lists the directory, because operators remove stray logs. `None` if the disk is failing.
+    pub fn stray_count(&self) -> Option<usize> {
+        let condition = self.condition();
+        if self.flusher.offline().is_some() || condition.is_blocked() || condition.is_stalled() {
+            return None;
+        }
+
+        let logs = self.files.logs().ok()?;
+        Some(logs.iter().filter(|log| log.state == LogState::Stray).count())
     }
 
     pub fn condition(&self) -> &DiskCondition {

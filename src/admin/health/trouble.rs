@@ -1,6 +1,6 @@
 //! The kinds of trouble with their remedies, and the report in which a broker names its own. Pure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -61,6 +61,8 @@ pub struct Report {
     pub troubles: Vec<Trouble>,
     /// The paths of the log directories that take no records for lack of space.
     pub full_directories: BTreeSet<String>,
+    /// The number of `-stray` directories in each log directory that can be listed now.
+    pub stray_directories: BTreeMap<String, usize>,
     /// No trouble: the stores of a backup that is not copied yet.
     pub needed_stores: BTreeSet<String>,
     /// No trouble: what may be a mistake in the configuration of the broker.

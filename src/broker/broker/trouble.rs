@@ -73,6 +73,10 @@ fn of_disks(storage: &Storage) -> Report {
     let mut report = Report::default();
     for directory in &storage.directories {
         let path = directory.files.path().display();
+        report
+            .stray_directories
+            .extend(directory.stray_count().map(|count| (path.to_string(), count)));
+
         if let Some(offline) = directory.flusher.offline() {
             report.troubles.push(Trouble::new(Kind::DiskOffline, offline.to_string()));
         } else if storage.is_full(directory) {

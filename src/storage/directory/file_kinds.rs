@@ -237,7 +237,7 @@ removes or overwrites them.
 | `*-future` | A copy that is on its way from another disk of this node. |
 | `*-delete` | A deleted log, which the node removes. |
 | `*-stray` | Records that the node neither serves nor deletes: a corrupt replica, a truncated \
-end, or a log that does not belong here. `ottla cluster disks` and `ottla_stray_directories` count \
+end, or a log that does not belong here. `ottla cluster disks` and `ottla_disk_stray_directories` count \
 them. Remove one when its partition is healthy, and you do not need its records. |
 | `restore.unfinished` | The work of a restore. The node does not start beside it. |
 ";

@@ -34,6 +34,8 @@ struct Disk<'a> {
     used_bytes: u64,
     free_bytes: Option<u64>,
     total_bytes: Option<u64>,
+    /// `None` if the broker does not count its `-stray` directories.
+    strays: Option<usize>,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -63,6 +65,10 @@ pub async fn disks(mut session: Session) -> Result<(), Failure> {
     let reports =
         health::reports(&session.admin, &Vec::from_iter(found.dirs.keys().copied())).await;
     let is_full = |broker: i32, directory: &str| matches!(reports.get(&broker), Some(Ok(Some(report))) if report.full_directories.contains(directory));
+    let strays = |broker: i32, directory: &str| {
+        let report = reports.get(&broker)?.as_ref().ok()?.as_ref()?;
+        report.stray_directories.get(directory).copied()
+    };
 
     let mut rows = Vec::new();
     for (&broker, dirs) in &found.dirs {
@@ -79,10 +85,19 @@ pub async fn disks(mut session: Session) -> Result<(), Failure> {
             used_bytes: used_bytes(dir),
             free_bytes: dir.usable_bytes.try_into().ok(),
             total_bytes: dir.total_bytes.try_into().ok(),
+            strays: strays(broker, dir.log_dir.as_str()),
         }));
     }
-    let columns =
-        ["broker", "directory", "state", "replicas", "used_bytes", "free_bytes", "total_bytes"];
+    let columns = [
+        "broker",
+        "directory",
+        "state",
+        "replicas",
+        "used_bytes",
+        "free_bytes",
+        "total_bytes",
+        "strays",
+    ];
     session.output.rows(&columns, &rows)?;
     for broker in brokers.iter().filter(|broker| broker.is_fenced) {
         output::warn(&format!("broker {} is fenced, so its disks are not shown", broker.id));

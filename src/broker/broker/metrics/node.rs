@@ -83,6 +83,12 @@ pub(super) fn write_trouble(report: &Report, out: &mut Exposition) {
         out.sample(&Labels::new().with("kind", &kind.name()), report.count(kind));
     }
 
+    let help = "Directories that end in `-stray`, which only an operator removes.";
+    out.family("ottla_disk_stray_directories", Kind::Gauge, help);
+    for (directory, count) in &report.stray_directories {
+        out.sample(&Labels::new().with("directory", directory), *count);
+    }
+
     out.gauge(
         "kafka_server_replicamanager_partitionswithlatetransactionscount",
         "Led partitions with a transaction that is open beyond transaction.max.timeout.ms.",
