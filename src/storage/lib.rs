@@ -85,6 +85,7 @@
 //! 2. `log/verify` finds all holes of that segment. The crate `broker` fetches their batches, and
 //!    the pure `log/patch` checks them.
 //! 3. `log/cleaner/rewrite` copies the segment, and `storage/repair` swaps the copy in.
+//! 4. If no patch fits, `partition/recopy` replaces all closed segments by those of one peer.
 //!
 //! If the damage keeps the log from opening, `storage/quarantine` makes way for a new copy.
 

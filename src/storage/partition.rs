@@ -65,6 +65,7 @@ pub mod maintenance;
 pub mod next_record;
 mod packed;
 pub mod produce;
+pub mod recopy;
 pub mod relocation;
 pub mod repair;
 pub mod replica;

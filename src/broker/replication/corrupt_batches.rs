@@ -1,10 +1,11 @@
 //! Repairs the segments that partitions report, one at a time in each directory (decision 0044).
 //!
 //! An attempt surveys the segment, fetches the batches of its holes from `sources`, and has a copy
-//! swapped in. What is left is logged and retried, and a leader tries a `hand_over`. A log whose
-//! damage keeps it from opening is left to `damaged_replicas`.
+//! swapped in. Where no patch fits, `recopy` takes a whole peer's log. What is left is logged and
+//! retried, and a leader tries a `hand_over`. A log that cannot be opened is left to
+//! `damaged_replicas`.
 //!
-//! **Invariant.** The replica stays in the ISR, and keeps every intact batch.
+//! **Invariant.** The replica stays in the ISR, and gives up no batch before it has a whole copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -32,6 +33,7 @@ use crate::storage::replicas::HostedPartition;
 use crate::types::Instant;
 
 mod hand_over;
+mod recopy;
 mod schedule;
 pub(crate) mod sources;
 
@@ -116,7 +118,14 @@ impl BatchRepair {
         };
 
         let mut sources = Sources::new(&self.cluster, &self.store, id);
-        let error = match self.repair(hosted, &survey, &mut sources).await {
+        let mut repaired = self.repair(hosted, &survey, &mut sources).await;
+        if repaired.as_ref().is_err_and(|error| recopy::can_overcome(error, &survey))
+            && let Some(peer) = sources.whole_peer().await
+        {
+            repaired = Box::pin(self.recopy(hosted, &survey, peer, &mut sources)).await;
+        }
+
+        let error = match repaired {
             Ok(fetched_bytes) => {
                 log_repaired(partition, &file, &survey, fetched_bytes);
                 return schedule.on_repaired(segment, self.now());

@@ -29,6 +29,7 @@ mod dirty_keys;
 mod filter;
 mod hashed_records;
 mod offset_map;
+pub(crate) mod recopy;
 pub mod replacement;
 pub(crate) mod rewrite;
 pub mod throttle;
@@ -204,6 +205,7 @@ impl<E: Env> Log<E> {
     pub fn on_replaced(&mut self, replacement: &SegmentReplacement<E>) {
         let merged = &replacement.old()[1..];
         let checksums_before = self.segments.checksums(&self.epochs);
+        self.segments.split_at(replacement.segment().base);
         self.segments.replace(replacement.old(), replacement.segment().clone());
         if self.segments.checksums(&self.epochs) != checksums_before {
             self.pending_checkpoint.on_checksums_changed();

@@ -5,7 +5,8 @@
 //!
 //! Compaction keeps the bounds of batches, but each replica compacts at its own times. A source that
 //! is ahead may have removed a tombstone or a marker that this log still needs. One that is behind may
-//! have a value whose tombstone this log has removed. Both would bring deleted records back.
+//! have a value whose tombstone this log has removed. Both would bring deleted records back, so a
+//! compacted hole takes only an exact copy. Without one, `cleaner/recopy` replaces the whole log.
 
 use std::ops::Range;
 
@@ -37,9 +38,6 @@ pub struct PatchRules {
     /// Later records are about to be truncated, and need no copy.
     pub(crate) needed_end: Offset,
     pub(crate) cleaned_end: Offset,
-    /// No replica has removed a tombstone or a marker that was written after this time.
-    pub(crate) unexpired_since_ms: i64,
-    pub(crate) has_transactions: bool,
 }
 
 /// The batches for one hole, which may come from several sources.
@@ -52,20 +50,14 @@ pub struct Patch {
     batches: Vec<Batch>,
     bytes: u64,
     records: i64,
-    first_timestamp_ms: Option<i64>,
-    has_transactions: bool,
-    /// The lowest among the sources.
-    source_cleaned_end: Offset,
 }
 
-/// How a complete patch differs from what the hole has had. Each variant includes the earlier ones.
+/// How a complete patch differs from what the hole has had.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fit {
     Exact,
-    /// It may lack records that were deleted or compacted away.
+    /// It lacks records that were deleted, or are about to be truncated.
     Sparser,
-    /// It may have records that this log had compacted away, so the segment is dirty again.
-    Denser,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -76,11 +68,39 @@ pub enum PatchError {
     Foreign(#[from] Corruption),
     #[error("the copy has {copied} bytes, and the damage {damaged}")]
     Size { copied: u64, damaged: u64 },
-    #[error("the other replicas are compacted differently, so deleted records could come back")]
+    #[error("the other replicas are compacted differently, and none that is in sync is whole")]
     Compacted,
 }
 
+impl Excerpt {
+    /// Verifies that the batches are intact, and the first ones of `offsets` in the expected log.
+    pub(crate) fn into_batches(
+        self,
+        offsets: Range<Offset>,
+        expected: &Expected,
+    ) -> Result<Vec<Batch>, Corruption> {
+        let mut next = offsets.start;
+        let mut bytes = Bytes::from(self.batches);
+        let mut batches = Vec::new();
+        while let Some(batch) = Batch::split(&mut bytes)? {
+            batch.verify_crc()?;
+            expected.check(&batch, next)?;
+            next = batch.next_offset();
+            batches.push(batch);
+        }
+
+        if self.end > offsets.end || !expected.may_follow(self.end, next) {
+            return Err(Corruption::Offset(next));
+        }
+        Ok(batches)
+    }
+}
+
 impl PatchRules {
+    pub fn has_gaps(&self) -> bool {
+        self.expected.has_gaps
+    }
+
     /// Whether an earlier repair has left this hole, because nobody needs its records.
     pub fn is_harmless(&self, hole: &Hole) -> bool {
         hole.bytes.is_empty() && self.needed(hole).is_empty()
@@ -93,16 +113,7 @@ impl PatchRules {
 
 impl Patch {
     pub fn new(hole: Hole, rules: &PatchRules) -> Patch {
-        Patch {
-            missing: rules.needed(&hole),
-            hole,
-            batches: Vec::new(),
-            bytes: 0,
-            records: 0,
-            first_timestamp_ms: None,
-            has_transactions: rules.has_transactions,
-            source_cleaned_end: Offset(i64::MAX),
-        }
+        Patch { missing: rules.needed(&hole), hole, batches: Vec::new(), bytes: 0, records: 0 }
     }
 
     /// `None` if the patch is complete.
@@ -126,13 +137,10 @@ impl Patch {
         }
 
         let mut longer = self.clone();
-        longer.source_cleaned_end = self.source_cleaned_end.min(excerpt.cleaned_end);
         longer.missing.start = excerpt.end;
         for batch in self.checked_batches(excerpt, &rules.expected)? {
             longer.bytes += u64::from(batch.size_bytes());
             longer.records += i64::from(batch.record_count());
-            longer.first_timestamp_ms.get_or_insert(batch.max_timestamp_ms());
-            longer.has_transactions |= batch.is_transactional();
             longer.batches.push(batch);
         }
 
@@ -156,20 +164,8 @@ impl Patch {
         }
 
         // The log may start in the middle of the first batch.
-        let mut next = if self.bytes == 0 { self.hole.offsets.start } else { self.missing.start };
-        let mut bytes = Bytes::from(excerpt.batches);
-        let mut batches = Vec::new();
-        while let Some(batch) = Batch::split(&mut bytes)? {
-            batch.verify_crc()?;
-            expected.check(&batch, next)?;
-            next = batch.next_offset();
-            batches.push(batch);
-        }
-
-        if excerpt.end > self.hole.offsets.end || !expected.may_follow(excerpt.end, next) {
-            return Err(Corruption::Offset(next));
-        }
-        Ok(batches)
+        let next = if self.bytes == 0 { self.hole.offsets.start } else { self.missing.start };
+        excerpt.into_batches(next..self.hole.offsets.end, expected)
     }
 
     pub fn fit(&self, rules: &PatchRules) -> Result<Fit, PatchError> {
@@ -179,44 +175,20 @@ impl Patch {
 
         // The size of the last hole proves nothing if the file may have lost its end.
         let is_size_known = !self.hole.is_last || self.hole.has_valid_headers;
+        let is_uncompacted = self.records >= needed.end.0 - needed.start.0
+            && rules.cleaned_end <= needed.start
+            && (self.bytes <= damaged || !is_size_known);
+
         if self.bytes == damaged && damaged > 0 && is_size_known {
             Ok(Fit::Exact)
-        } else if rules.expected.has_gaps && !needed.is_empty() {
-            self.fit_compacted(rules, is_size_known && self.bytes > damaged)
+        } else if rules.expected.has_gaps && !needed.is_empty() && !is_uncompacted {
+            Err(PatchError::Compacted)
         } else if needed != self.hole.offsets {
             Ok(Fit::Sparser)
         } else if self.hole.is_last || damaged == 0 {
             Ok(Fit::Exact)
         } else {
             Err(PatchError::Size { copied: self.bytes, damaged })
-        }
-    }
-
-    fn fit_compacted(&self, rules: &PatchRules, is_larger: bool) -> Result<Fit, PatchError> {
-        let Range { start, end } = rules.needed(&self.hole);
-        let is_recent = |timestamp_ms| timestamp_ms > rules.unexpired_since_ms;
-
-        if self.records < end.0 - start.0 {
-            // A tombstone has done its work once it was compacted here. A marker may still be needed.
-            let is_source_ahead = self.source_cleaned_end > rules.cleaned_end;
-            let is_applied =
-                end <= rules.cleaned_end && !(self.has_transactions && is_source_ahead);
-            let has_tombstones = self.hole.previous_timestamp_ms.is_none_or(is_recent);
-            if self.source_cleaned_end <= start || !(is_applied || has_tombstones) {
-                return Err(PatchError::Compacted);
-            }
-        }
-
-        // A follower may also have copied these offsets from a leader that had compacted them.
-        let is_source_behind = start.max(self.source_cleaned_end) < rules.cleaned_end
-            || (is_larger && self.source_cleaned_end < end);
-        match is_source_behind {
-            false => Ok(Fit::Sparser),
-            // The transaction index forgets an aborted transaction together with its records.
-            true if self.first_timestamp_ms.is_none_or(is_recent) && !self.has_transactions => {
-                Ok(Fit::Denser)
-            }
-            true => Err(PatchError::Compacted),
         }
     }
 }

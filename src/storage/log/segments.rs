@@ -370,6 +370,16 @@ impl<E: Env> Segments<E> {
         self.check();
     }
 
+    /// Lets a closed segment begin at `base`, unless one does. The copy of a segment may need more
+    /// files than one.
+    pub fn split_at(&mut self, base: Offset) {
+        if let Err(at) = self.closed.binary_search_by_key(&base, |closed| closed.base) {
+            assert!(at > 0, "only a segment of the log is split");
+            Arc::make_mut(&mut self.closed).insert(at, ClosedSegment::found(base));
+            self.check();
+        }
+    }
+
     /// Opens the segment that `loaded` describes, to be the active one. Its transaction index keeps
     /// the entries of `txn_index`.
     pub fn reopen(

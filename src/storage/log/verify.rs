@@ -57,8 +57,6 @@ pub struct Hole {
     pub may_be_sent: bool,
     /// Nothing is wrong but that an intact batch begins later than expected.
     pub is_gap: bool,
-    /// The largest timestamp of the records just before it. `None` at the start of the log.
-    pub previous_timestamp_ms: Option<i64>,
     pub cause: String,
 }
 
@@ -94,7 +92,6 @@ pub(crate) struct SegmentVerifier<E: Env> {
     at: u64,
     /// The offset after the last piece.
     next: Offset,
-    previous_timestamp_ms: Option<i64>,
 }
 
 impl<E: Env> Log<E> {
@@ -143,19 +140,14 @@ impl<E: Env> SegmentVerifier<E> {
             Err(error) => return Err(error),
         };
 
-        let (earlier, rest) =
-            view.closed.split_at(view.closed.partition_point(|closed| closed.base < segment.base));
-        let measured = rest.first().and_then(|closed| closed.measured);
-        let previous_timestamp_ms = earlier.last().map(|closed| {
-            closed.measured.map_or(i64::MIN, |measured| measured.largest_timestamp_ms)
-        });
+        let at = view.closed.partition_point(|closed| closed.base < segment.base);
+        let measured = view.closed.get(at).and_then(|closed| closed.measured);
 
         Ok(SegmentVerifier {
             expected,
             known_bytes: measured.map_or(0, |measured| measured.bytes),
             at: 0,
             next: segment.base,
-            previous_timestamp_ms,
             view,
             segment,
             file,
@@ -204,7 +196,6 @@ impl<E: Env> SegmentVerifier<E> {
                 let end = self.at + u64::from(batch.size_bytes());
                 self.yield_between(self.at, end).await;
                 self.resume(end, batch.next_offset());
-                self.previous_timestamp_ms = Some(batch.max_timestamp_ms());
                 Ok(Some(Piece::Batch(batch)))
             }
             Err(Corruption::Read(error)) if is_out_of_resources(&error) => Err(error),
@@ -295,7 +286,6 @@ impl<E: Env> SegmentVerifier<E> {
             has_valid_headers: false,
             may_be_sent: false,
             is_gap: false,
-            previous_timestamp_ms: self.previous_timestamp_ms,
             cause: cause.to_string(),
         };
         self.resume(position, offset);

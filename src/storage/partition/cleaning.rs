@@ -177,14 +177,14 @@ impl Partition {
         }
     }
 
-    /// Swaps a complete segment in. The caller holds the segments.
+    /// Swaps complete segments in, all or none. The caller holds the segments.
     pub(super) async fn replace_segments(
         self: &Arc<Self>,
-        segment: &SegmentReplacement<DynEnv>,
+        segments: &[SegmentReplacement<DynEnv>],
     ) -> Result<(), WriteError> {
         self.leave_journal().await.map_err(WriteError::Failed)?;
 
-        self.swap(segment).await.inspect_err(|error| {
+        self.swap(segments).await.inspect_err(|error| {
             // The next start may complete it, so retention and truncation must leave the old segments alone.
             if let WriteError::Failed(error) = error {
                 let failed = WriteError::Failed(io::Error::new(error.kind(), error.to_string()));
@@ -194,16 +194,28 @@ impl Partition {
         })?;
 
         let mut state = self.lock();
-        state.log.on_replaced(segment);
         state.replacements += 1;
-        let (base, end) = state.log.segment_of(segment.segment().base);
-        state.reported.forget_holes(base..end);
+        for segment in segments {
+            state.log.on_replaced(segment);
+            let (base, end) = state.log.segment_of(segment.segment().base);
+            state.reported.forget_holes(base..end);
+        }
         self.mark_changed(&mut state);
         Ok(())
     }
 
-    async fn swap(&self, segment: &SegmentReplacement<DynEnv>) -> Result<(), WriteError> {
-        segment.prepare().await?;
+    async fn swap(&self, segments: &[SegmentReplacement<DynEnv>]) -> Result<(), WriteError> {
+        SegmentReplacement::prepare_all(segments).await?;
+        for segment in segments {
+            self.publish_segment(segment).await?;
+        }
+        Ok(())
+    }
+
+    async fn publish_segment(
+        &self,
+        segment: &SegmentReplacement<DynEnv>,
+    ) -> Result<(), WriteError> {
         let reserve = self.flusher.reserve();
         loop {
             match segment.publish().await {
@@ -283,7 +295,7 @@ impl PartitionCleaning<'_> {
         }
 
         partition.report_cleaned(segment.old(), self.rules);
-        partition.replace_segments(&segment).await?;
+        partition.replace_segments(std::slice::from_ref(&segment)).await?;
         partition.report_replaced(segment.segment().base);
 
         let delay = partition.file_delete_delay().max(OLD_FILES_DELAY_MIN);

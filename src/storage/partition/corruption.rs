@@ -11,9 +11,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::env::clock::Clock;
+use crate::env::Branches;
 use crate::env::erased::DynEnv;
-use crate::env::{Branches, Env};
 use crate::log::patch::{Excerpt, PatchRules};
 use crate::log::read::{FileSlice, ReadError};
 use crate::log::verify::{Hole, Piece, SegmentVerifier};
@@ -35,6 +34,9 @@ pub(super) struct ReportedSegments {
     /// the connection for all its partitions, and no reader would notice a wrong offset.
     withheld: BTreeMap<Offset, Vec<Hole>>,
     blocked_truncation: Option<Box<BlockedTruncation>>,
+    /// The segments below are being replaced by a peer's. A read could pair new records with an old
+    /// transaction index.
+    pub swapping_end: Offset,
 }
 
 /// A truncation that has to read a damaged segment.
@@ -110,6 +112,9 @@ impl State {
     pub(super) fn readable_end(&self, from: Offset) -> Result<Option<u64>, FetchError> {
         if self.reported.is_empty() {
             return Ok(None);
+        }
+        if from < self.reported.swapping_end {
+            return Err(FetchError::Damaged);
         }
 
         let holes = self.reported.withheld.get(&self.log.segment_of(from).0);
@@ -196,10 +201,9 @@ impl Partition {
             };
 
             let mut holes = Vec::new();
-            let mut has_transactions = false;
             while holes.len() < HOLES_MAX {
                 match verifier.next_piece().await? {
-                    Some(Piece::Batch(batch)) => has_transactions |= batch.is_transactional(),
+                    Some(Piece::Batch(_)) => {}
                     Some(Piece::Hole(hole)) => holes.push(hole),
                     None => break,
                 }
@@ -222,13 +226,10 @@ impl Partition {
             }
 
             let size_bytes = verifier.size_bytes();
-            let now_ms = self.env.clock().wall_ms();
             let rules = PatchRules {
                 expected: verifier.expected,
                 needed_end: state.blocked_truncation().unwrap_or(state.log.end()),
                 cleaned_end: state.log.cleaned_end().unwrap_or_default(),
-                unexpired_since_ms: now_ms.saturating_sub(state.config.delete_retention_ms),
-                has_transactions,
             };
             holes.retain(|hole| !rules.is_harmless(hole));
 

@@ -27,7 +27,7 @@ const SPARE_BYTES: u64 = 1 << 20;
 pub enum RepairError {
     #[error("the log is being compacted, truncated, checkpointed or closed")]
     Busy,
-    #[error("the disk has no room for a copy of the segment, which needs {0} bytes")]
+    #[error("the disk has no room for the repair, which needs {0} bytes")]
     NoRoom(u64),
     #[error(transparent)]
     Patch(#[from] PatchError),
@@ -98,7 +98,7 @@ impl Partition {
     }
 
     /// A repair must not be the reason that a disk is full.
-    fn check_room(&self, bytes: u64) -> Result<(), RepairError> {
+    pub(super) fn check_room(&self, bytes: u64) -> Result<(), RepairError> {
         let needed = bytes + SPARE_BYTES;
         let space = self.env.disk().space(self.flusher.directory())?;
         match self.flusher.reserve().is_intact() && space.usable_bytes >= needed {
@@ -143,13 +143,6 @@ impl SegmentRepair<'_> {
         if fit > Fit::Exact && !is_checkpointed && state.blocked_truncation().is_none() {
             return Err(RepairError::Busy);
         }
-
-        if fit > Fit::Exact && self.survey.rules.expected.has_gaps {
-            state.log.allow_gaps();
-        }
-        if fit == Fit::Denser {
-            state.log.mark_dirty_from(self.survey.base);
-        }
         self.partition.mark_changed(&mut state);
         Ok(())
     }
@@ -165,7 +158,7 @@ impl SegmentRepair<'_> {
             segment.discard().await.map_err(WriteError::Failed)?;
             return Err(error);
         }
-        partition.replace_segments(&segment).await?;
+        partition.replace_segments(std::slice::from_ref(&segment)).await?;
 
         let mut state = partition.lock();
         state.damage_reported.remove(&self.survey.base);

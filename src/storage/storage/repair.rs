@@ -2,12 +2,15 @@
 //!
 //! | Durable step | A start after it finds |
 //! |---|---|
-//! | 1. If the copy is compacted differently, the checkpoints say so | the damaged segment |
+//! | 1. The checkpoints allow the gaps of the copy | the damaged segment |
 //! | 2. The new segment is written as `.cleaned` | the damaged segment, and removes the new one |
 //! | 3. It is renamed to `.swap` | the new segment, and completes the swap |
 //! | 4. The old segment loses its name, and the new one takes it | the new segment |
+//!
+//! The copy of a whole log takes each step for all its segments, and the oldest completes step 3.
 
 use crate::log::patch::Fit;
+use crate::partition::recopy::PartitionRecopy;
 use crate::partition::repair::{RepairError, SegmentRepair};
 use crate::storage::Storage;
 use crate::storage::checkpoint::CheckpointOutcome;
@@ -37,6 +40,29 @@ impl Storage {
 
         // Readers find the new files under the old names, and the next repair may need the room.
         replaced.remove_old().await;
+        self.resume_cleaning(partition);
+        Ok(())
+    }
+
+    pub async fn swap_recopied(
+        &self,
+        hosted: &HostedPartition,
+        copy: &mut PartitionRecopy<'_>,
+    ) -> Result<(), RepairError> {
+        let HostedPartition { partition, directory } = hosted;
+        let working = directory.work.try_read().map_err(|_| RepairError::Busy)?;
+
+        copy.prepare_checkpoints();
+        if self.write_recovery_checkpoints(directory, &[]).await != CheckpointOutcome::Written {
+            return Err(RepairError::Busy);
+        }
+
+        let replaced = copy.swap().await?;
+        drop(working);
+
+        for segment in replaced {
+            segment.remove_old().await;
+        }
         self.resume_cleaning(partition);
         Ok(())
     }

@@ -83,6 +83,19 @@ impl<'a> Sources<'a> {
         Err(refusal)
     }
 
+    /// Another in-sync replica that knows of no damage of its own.
+    pub async fn whole_peer(&mut self) -> Option<NodeId> {
+        let image = self.cluster.image();
+        let (topic, index) = self.id;
+        for &peer in &image.partition(topic, index)?.isr {
+            let reply = self.ask_peer(peer, Offset(0)..Offset(0)).await;
+            if reply.is_some_and(|reply| reply.is_whole) {
+                return Some(peer);
+            }
+        }
+        None
+    }
+
     pub async fn ask_peer(
         &mut self,
         peer: NodeId,

@@ -41,6 +41,8 @@ pub(super) struct CleanedSegment<E: Env> {
     has_rewritten: bool,
     /// The last batch of the old segments, if all its records were removed.
     removed_last: Option<Batch>,
+    /// Earlier `.cleaned` segments wait to be swapped in together with this one.
+    pub follows_others: bool,
 }
 
 impl<E: Env> CleanedSegment<E> {
@@ -69,6 +71,7 @@ impl<E: Env> CleanedSegment<E> {
             largest_timestamp_ms: i64::MIN,
             has_rewritten: false,
             removed_last: None,
+            follows_others: false,
         })
     }
 
@@ -151,7 +154,9 @@ impl<E: Env> CleanedSegment<E> {
         if self.bases.len() == 1 && !self.has_rewritten && self.size == self.old_bytes {
             return Ok(false);
         }
-        self.remove_leftovers().map_err(WriteError::of_write)?;
+        if !self.follows_others {
+            self.remove_leftovers().map_err(WriteError::of_write)?;
+        }
         self.index.add_time();
         let pending = self.index.pending();
         let mut files = vec![self.log.clone()];

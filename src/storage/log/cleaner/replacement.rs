@@ -65,18 +65,36 @@ impl<E: Env> SegmentReplacement<E> {
 
     /// Step 1. After an error it is undone, or the directory must not be used any more.
     pub async fn prepare(&self) -> Result<(), WriteError> {
-        let base = self.segment.base;
-        for kind in self.kinds() {
-            let (from, to) = (
-                cleaned_segment_path(&self.dir, base, kind),
-                swap_segment_path(&self.dir, base, kind),
-            );
-            if let Err(error) = self.env.disk().rename(&from, &to) {
-                self.discard().await.map_err(WriteError::Failed)?;
+        SegmentReplacement::prepare_all(std::slice::from_ref(self)).await
+    }
+
+    /// Step 1 for several segments, oldest first, of which a start must find all or none. It
+    /// ignores all `.swap` files behind a `.cleaned` one, so the rename of the oldest decides.
+    pub(crate) async fn prepare_all(all: &[SegmentReplacement<E>]) -> Result<(), WriteError> {
+        for segment in all.iter().rev() {
+            if let Err(error) = segment.rename_to_swap() {
+                SegmentReplacement::discard_all(all).await.map_err(WriteError::Failed)?;
                 return Err(WriteError::of_write(error));
             }
+            segment.sync_names().await?;
         }
-        self.sync_names().await
+        Ok(())
+    }
+
+    /// The oldest goes last, because its `.cleaned` files make a start ignore the others.
+    pub(crate) async fn discard_all(all: &[SegmentReplacement<E>]) -> io::Result<()> {
+        for segment in all.iter().rev() {
+            segment.discard().await?;
+        }
+        Ok(())
+    }
+
+    fn rename_to_swap(&self) -> io::Result<()> {
+        let base = self.segment.base;
+        self.kinds().try_for_each(|kind| {
+            let from = cleaned_segment_path(&self.dir, base, kind);
+            self.env.disk().rename(&from, &swap_segment_path(&self.dir, base, kind))
+        })
     }
 
     /// Removes the files of the cleaned segment, before `prepare` has succeeded.

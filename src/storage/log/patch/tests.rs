@@ -26,8 +26,6 @@ fn rules() -> PatchRules {
         expected: Expected { log_start: Offset(0), segment, has_gaps: false, epochs },
         needed_end: Offset(10),
         cleaned_end: Offset(0),
-        unexpired_since_ms: 0,
-        has_transactions: false,
     }
 }
 
@@ -39,7 +37,6 @@ fn patch(damaged_batches: u64, rules: &PatchRules) -> Patch {
         has_valid_headers: false,
         may_be_sent: false,
         is_gap: false,
-        previous_timestamp_ms: Some(WRITTEN_MS),
         cause: String::new(),
     };
     Patch::new(hole, rules)
@@ -92,27 +89,15 @@ fn deleted_and_divergent_records_need_no_copy() {
 }
 
 #[test]
-fn a_copy_that_is_compacted_differently_brings_no_deleted_record_back() {
-    let mut recent = rules();
-    recent.expected.has_gaps = true;
-    let old = PatchRules { unexpired_since_ms: WRITTEN_MS, ..recent.clone() };
-    let transactional = |rules: &PatchRules| PatchRules { has_transactions: true, ..rules.clone() };
-    let fit = |rules: &PatchRules, own_cleaned_end, source_cleaned_end, offsets: &[i64]| {
-        let rules = PatchRules { cleaned_end: Offset(own_cleaned_end), ..rules.clone() };
-        let mut patch = patch(2, &rules);
-        let excerpt = Excerpt { cleaned_end: Offset(source_cleaned_end), ..excerpt(offsets, 7) };
-        patch.add(excerpt, &rules).and_then(|()| patch.fit(&rules)).ok()
-    };
+fn a_compacted_hole_takes_only_an_exact_copy() {
+    for cleaned_end in [Offset(0), Offset(10)] {
+        let mut rules = PatchRules { cleaned_end, ..rules() };
+        rules.expected.has_gaps = true;
+        let add = |offsets: &[i64]| patch(2, &rules).add(excerpt(offsets, 7), &rules);
 
-    assert_eq!(fit(&old, 10, 20, &[4, 6]), Some(Fit::Exact));
-
-    assert_eq!(fit(&recent, 0, 20, &[6]), Some(Fit::Sparser));
-    assert_eq!(fit(&old, 10, 20, &[]), Some(Fit::Sparser));
-    assert_eq!(fit(&old, 0, 20, &[6]), None, "a tombstone may have expired there");
-    assert_eq!(fit(&transactional(&old), 10, 20, &[6]), None, "a marker may have expired there");
-    assert_eq!(fit(&recent, 0, 0, &[6]), None, "no compaction explains the gap");
-
-    assert_eq!(fit(&recent, 10, 0, &[4, 5, 6]), Some(Fit::Denser));
-    assert_eq!(fit(&old, 10, 0, &[4, 5, 6]), None, "a tombstone may have expired here");
-    assert_eq!(fit(&transactional(&recent), 10, 0, &[4, 5, 6]), None, "it may be aborted");
+        assert!(add(&[4, 6]).is_ok());
+        for offsets in [&[][..], &[6], &[4, 5, 6]] {
+            assert!(matches!(add(offsets), Err(PatchError::Compacted)), "{offsets:?}");
+        }
+    }
 }

@@ -4,6 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::log::cleaner::cleaning::LogCleaning;
+use crate::log::cleaner::replacement::SegmentReplacement;
 use crate::log::cleaner::throttle::Throttle;
 use crate::log::cleaner::{CleanError, CleanerOptions};
 use crate::log::segment::{
@@ -543,5 +544,61 @@ fn a_crash_after_a_truncation_to_the_cleaned_batches_keeps_their_producers() {
         let crashed = CheckpointState { cleaned_end: log.cleaned_end(), ..unclean(Offset(2)) };
         let (opened, _) = open(&env, &compacted(), crashed).await.unwrap();
         assert!(opened.producers().iter().eq(producers.iter()));
+    });
+}
+
+/// Replaces all closed segments of `log` by the batches of `source`.
+async fn recopy(log: &mut Log<MemoryEnv>, source: &Log<MemoryEnv>) {
+    let mut copy = log.begin_recopy(log.start()..log.end(), Default::default(), 0).unwrap();
+    while let Some(missing) = copy.missing() {
+        let mut verifier = source.verifier(missing.start).unwrap();
+        let excerpt = verifier.read_excerpt(missing, &|| panic!("a hole")).await.unwrap();
+        let end = excerpt.end;
+        copy.append(&copy.check(excerpt).unwrap(), end).await.unwrap();
+    }
+
+    let segments = copy.finish();
+    SegmentReplacement::prepare_all(&segments).await.unwrap();
+    for segment in &segments {
+        segment.publish().await.unwrap();
+        log.on_replaced(segment);
+    }
+}
+
+#[test]
+fn a_power_loss_leaves_all_of_a_differently_compacted_copy_or_none() {
+    run(async {
+        for is_source_cleaned in [false, true] {
+            let env = memory();
+            let mut own = Written::new(&env).await;
+            let mut source = Written::new(&memory()).await;
+            own.fill().await;
+            source.fill().await;
+            let cleaned = if is_source_cleaned { &mut source.log } else { &mut own.log };
+            clean(cleaned, 0).await.unwrap();
+
+            own.log.roll_for_cleaning(0).unwrap();
+            sync(&mut own.log).await;
+            checkpoint(&mut own.log).await;
+            let expected = [all(&own.log).await, all(&source.log).await];
+            assert_ne!(expected[0], expected[1]);
+
+            env.disk().record_power_losses(1);
+            recopy(&mut own.log, &source.log).await;
+            let losses = env.disk().power_losses();
+            assert_eq!(all(&own.log).await, expected[1]);
+            own.check(&own.log).await;
+
+            for disk in losses {
+                let opened = open(&env.with_disk(disk), &compacted(), known(&own.log)).await;
+                let (log, _) = opened.unwrap();
+                assert!(expected.contains(&all(&log).await));
+                own.check(&log).await;
+            }
+
+            own.log.mark_dirty_from(Offset(0));
+            clean(&mut own.log, 0).await.unwrap();
+            own.check(&own.log).await;
+        }
     });
 }

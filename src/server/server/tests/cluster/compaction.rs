@@ -65,3 +65,54 @@ fn tombstones_that_were_kept_for_a_replica_go_without_further_writes_when_it_is_
         wait_for_keys(&disk, &["a", "b"]).await;
     });
 }
+
+#[test]
+fn a_corrupt_tombstone_that_the_peers_have_removed_heals_and_brings_no_value_back() {
+    run(async {
+        for damaged in [1, 3] {
+            let mut cluster = Cluster::new(vec![
+                ("log.cleanup.policy", "compact"),
+                ("log.roll.ms", "1"),
+                ("log.cleaner.backoff.ms", "20"),
+                ("log.cleaner.min.cleanable.ratio", "0"),
+                ("log.cleaner.delete.retention.ms", "0"),
+                ("log.scrub.interval.ms", "500"),
+            ]);
+            let disks = [(); 3].map(|()| empty_disk());
+            (1..=3).for_each(|id| cluster.start_node(id, disks[id - 1].clone()));
+            cluster.wait_until_ready().await;
+
+            // One replica cannot compact while the others remove a value, and then its tombstone.
+            let disk = &disks[damaged - 1];
+            disk.set_fault(|path| {
+                (path.extension()? == "cleaned").then_some(std::io::ErrorKind::StorageFull)
+            });
+            let topic = cluster.create_on("table", &[1, 2, 3]).await;
+            let mut writer = Appender::new(&cluster).await;
+            writer.put(&topic, "deleted", Some("value")).await;
+            writer.put(&topic, "deleted", None).await;
+            writer.put(&topic, "a", Some("1")).await;
+            let peers = [&disks[1], &disks[3 - damaged]];
+            for peer in peers {
+                wait_for_keys(peer, &["deleted", "a"]).await;
+            }
+            writer.put(&topic, "b", Some("2")).await;
+            for peer in peers {
+                wait_for_keys(peer, &["a", "b"]).await;
+            }
+
+            disk.flip_bit(Path::new("/disk/data/table-0/00000000000000000001.log"), 70);
+            disk.set_fault(|_| None);
+            wait_for_keys(disk, &["a", "b"]).await;
+
+            // The replica compacts again, also after a crash.
+            let killed = cluster.kill(damaged);
+            cluster.start_node(damaged, killed);
+            cluster.wait_until_ready().await;
+            writer.put(&topic, "a", Some("3")).await;
+            writer.put(&topic, "c", Some("4")).await;
+            wait_for_keys(disk, &["b", "a", "c"]).await;
+            assert!(!disk.paths().iter().any(|path| path.to_string_lossy().contains("-stray")));
+        }
+    });
+}

@@ -1,0 +1,44 @@
+//! Copies a whole peer's log beside a damaged one that no patch can repair, and swaps it in.
+
+use super::BatchRepair;
+use super::sources::Sources;
+use crate::log::cleaner::CleanError;
+use crate::log::patch::PatchError;
+use crate::partition::corruption::Survey;
+use crate::partition::repair::RepairError;
+use crate::storage::replicas::HostedPartition;
+use crate::types::NodeId;
+
+/// Whether the peers are compacted differently, or the lost records need more than one segment.
+pub(super) fn can_overcome(error: &RepairError, survey: &Survey) -> bool {
+    match error {
+        RepairError::Patch(PatchError::NoCopy(_)) => false,
+        RepairError::Patch(_) => survey.rules.has_gaps(),
+        RepairError::Rewrite(CleanError::SegmentTooLarge { .. }) => true,
+        RepairError::Busy | RepairError::NoRoom(_) | RepairError::Rewrite(_) => false,
+    }
+}
+
+impl BatchRepair {
+    /// Returns the bytes that the attempt has fetched.
+    pub(super) async fn recopy(
+        &self,
+        hosted: &HostedPartition,
+        survey: &Survey,
+        peer: NodeId,
+        sources: &mut Sources<'_>,
+    ) -> Result<u64, RepairError> {
+        let mut copy = hosted.partition.begin_recopy(survey).await?;
+        let copying = async {
+            while let Some(missing) = copy.missing() {
+                let reply = sources.ask_peer(peer, missing.clone()).await;
+                copy.append(reply.ok_or(PatchError::NoCopy(missing.start))?.excerpt).await?;
+            }
+            self.storage.swap_recopied(hosted, &mut copy).await
+        };
+
+        let swapped = copying.await;
+        copy.end().await?;
+        swapped.map(|()| sources.fetched_bytes())
+    }
+}
