@@ -580,16 +580,18 @@ mod tests {
         let open =
             |n: u32| disk.open(&dir.path().join(format!("log/{n}")), Open::OrCreate).unwrap();
         let files: Vec<TokioFile> = (0..100).map(open).collect();
+        // On overlayfs, as in a container, each unsynced file must keep its descriptor.
+        let open_max = if disk.has_syncfs(dir.path()) { 4 } else { files.len() };
         for round in ["one", "two"] {
             for file in &files {
                 write(file, 0, round);
-                assert!(disk.files.open_count() <= 4);
+                assert!(disk.files.open_count() <= open_max);
             }
         }
         for file in &files {
             file.sync().await.unwrap();
             assert_eq!(text(file).await, "two");
-            assert!(disk.files.open_count() <= 4);
+            assert!(disk.files.open_count() <= open_max);
         }
     }
 
