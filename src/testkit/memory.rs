@@ -117,8 +117,10 @@ enum Node {
 struct Contents {
     visible: Vec<u8>,
     durable: Vec<u8>,
-    /// Later syncs succeed without writing, until the length is changed (fsyncgate).
+    /// Later syncs write only `rewritten`, until the length is changed (fsyncgate).
     has_failed_sync: bool,
+    /// The writes since the last failed sync.
+    rewritten: Vec<std::ops::Range<usize>>,
     /// Reads that touch these bytes fail.
     bad_sector: std::ops::Range<u64>,
 }
@@ -485,8 +487,15 @@ impl Contents {
     }
 
     fn sync(&mut self) {
+        let rewritten = std::mem::take(&mut self.rewritten);
         if !self.has_failed_sync {
             self.durable = self.visible.clone();
+            return;
+        }
+
+        for part in rewritten {
+            self.durable.resize(self.durable.len().max(part.end), 0);
+            self.durable[part.clone()].copy_from_slice(&self.visible[part]);
         }
     }
 
@@ -712,7 +721,9 @@ impl File for MemoryFile {
             room /= 2;
         }
         let (at, end) = (at as usize, at as usize + room);
-        let visible = &mut self.contents.lock().unwrap().visible;
+        let Contents { visible, has_failed_sync, rewritten, .. } =
+            &mut *self.contents.lock().unwrap();
+        rewritten.extend(has_failed_sync.then_some(at..end));
         if visible.len() < end {
             visible.resize(end, 0);
         }
@@ -743,7 +754,10 @@ impl File for MemoryFile {
         self.disk.on_sync();
         let outcome = self.disk.on_call(Call::Sync);
         let contents = &mut *self.contents.lock().unwrap();
-        contents.has_failed_sync |= outcome.is_err();
+        if outcome.is_err() {
+            contents.has_failed_sync = true;
+            contents.rewritten.clear();
+        }
         contents.sync();
         outcome
     }
