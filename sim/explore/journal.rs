@@ -1,8 +1,9 @@
 //! Random walks of one real log with the flusher and the journal of its directory.
 //!
 //! Each life ends with a kill or a power loss, and some meet a failed sync. Between two lives the
-//! journal may be damaged, and some lives are those of a program that knows no journal. After each
-//! start the log must equal a list of its batches, unless that start has reported a loss.
+//! journal may be damaged, and some lives are those of a program that knows no journal, as in a
+//! directory that was never locked. After each start the log must equal a list of its batches,
+//! unless that start has reported a loss.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

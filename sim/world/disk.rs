@@ -16,6 +16,7 @@ use bytes::{Bytes, BytesMut};
 use ottla::env::disk::{Disk, Entry, File, Open, Space};
 use serde::{Deserialize, Serialize};
 
+use self::damage::FileKind;
 use self::device::StalledCalls;
 use self::faults::{FailureReason, Fault, Faults, eio};
 use self::power_loss::SurvivingWrites;
@@ -495,6 +496,11 @@ impl Disk for SimDisk {
         self.state_if_alive()?.faults.fail_if_armed(Fault::FailRemove, path)?;
         let removals = self.node.before_removal(&Call::Remove, path);
         self.state_if_alive()?.volume.remove(path)?;
+        if let Some(root) = path.parent()
+            && FileKind::of(path) == Some(FileKind::Journal)
+        {
+            self.state_if_alive()?.faults.on_journal_removed(root);
+        }
         self.node.after_removal(&removals);
         self.add_to_step("remove", path);
         self.names_changed(path);

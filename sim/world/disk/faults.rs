@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use super::damage::FileKind;
 use crate::prng::Prng;
 
 const EIO: i32 = 5;
@@ -142,6 +143,13 @@ impl Faults {
     pub fn sync_failed(&mut self, path: &Path) {
         self.record_reason(FailureReason::Error);
         self.failed_syncs.insert(path.to_owned());
+    }
+
+    /// A replay syncs each segment before it writes there, only to collect old errors. To the logs,
+    /// which are opened afterwards, such a failure is one of the process before.
+    pub fn on_journal_removed(&mut self, root: &Path) {
+        let is_segment = |path: &Path| FileKind::of(path) == Some(FileKind::Segment);
+        self.failed_syncs.retain(|path| !(path.starts_with(root) && is_segment(path)));
     }
 
     pub fn failed_syncs(&self) -> &BTreeSet<PathBuf> {

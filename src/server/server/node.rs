@@ -33,6 +33,7 @@ use crate::controller::features;
 use crate::directory::LogDirectory;
 use crate::directory::error::DirectoryError;
 use crate::directory::flusher::DirectoryOffline;
+use crate::directory::journal::lockout;
 use crate::directory::startup::{Copies, LogDirectories};
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -409,6 +410,7 @@ async fn start_on(
         // With older metadata, logs of newer topics would look stray.
         require_published(updates.wait_until_committed(at).await)?;
         monitor.set_stage(Stage::RecoveringLogs);
+        lockout::lock_all(&disks.directories, &metadata).await?;
         broker.start(Some(epoch), updates, publisher, disks.logs);
         require_published(published.wait_until_published(at).await)?;
         monitor.set_stage(Stage::Unfencing);

@@ -16,7 +16,7 @@ use std::time::Duration;
 use ottla_base::warn;
 
 use super::error::{DirectoryError, io_error, malformed, write_error};
-use super::meta_properties::{self, MetaProperties};
+use super::meta_properties::{self, Access, MetaProperties};
 use super::name::{LogState, TopicPartition};
 use super::offset_checkpoint::{self, OffsetCheckpoint, Offsets};
 use crate::env::Env;
@@ -36,6 +36,7 @@ pub struct DirectoryFiles {
     properties: MetaProperties,
     id: DirectoryId,
     is_formatted: AtomicBool,
+    locks_others_out: AtomicBool,
     /// Why it could not be opened. Its logs are then neither read nor changed.
     pub(super) failure: Option<DirectoryError>,
     lock: Mutex<Option<DirectoryLock>>,
@@ -90,6 +91,7 @@ impl DirectoryFiles {
             env: env.clone(),
             path: path.to_owned(),
             id: properties.directory_id.expect("a directory in use has an id"),
+            locks_others_out: (properties.access == Access::Locked).into(),
             properties,
             is_formatted: is_formatted.into(),
             failure: None,
@@ -109,6 +111,10 @@ impl DirectoryFiles {
     /// Otherwise its id is made up, and the controller must not hear of it.
     pub fn has_known_id(&self) -> bool {
         self.is_formatted() || !self.has_failed_at_start()
+    }
+
+    pub(super) fn env(&self) -> &DynEnv {
+        &self.env
     }
 
     pub(super) fn disk(&self) -> &DynDisk {
@@ -139,8 +145,26 @@ impl DirectoryFiles {
     /// Writes `meta.properties` if it is missing. To be called before anything else is written.
     pub async fn format(&self) -> Result<(), DirectoryError> {
         if !self.is_formatted() && !self.has_failed_at_start() {
-            self.replace(meta_properties::FILE_NAME, &self.properties.render()).await?;
+            let text = self.properties.render_for(self.access());
+            self.replace(meta_properties::FILE_NAME, &text).await?;
             self.is_formatted.store(true, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    pub(super) fn access(&self) -> Access {
+        if self.locks_others_out.load(Ordering::Relaxed) {
+            Access::Locked
+        } else {
+            Access::Unlocked
+        }
+    }
+
+    /// Changes the version in `meta.properties`, durably.
+    pub(super) async fn set_access(&self, access: Access) -> Result<(), DirectoryError> {
+        if access != self.access() {
+            self.replace(meta_properties::FILE_NAME, &self.properties.render_for(access)).await?;
+            self.locks_others_out.store(access == Access::Locked, Ordering::Relaxed);
         }
         Ok(())
     }
@@ -235,11 +259,6 @@ impl DirectoryFiles {
             }
         }
         Ok(logs)
-    }
-
-    pub(super) fn has_clean_shutdown(&self) -> Result<bool, DirectoryError> {
-        let path = self.path.join(CLEAN_SHUTDOWN);
-        self.env.disk().exists(&path).map_err(io_error("look at", &path))
     }
 
     /// Reads how the last process stopped; `None` if it was no clean shutdown. Also removes the file with

@@ -9,12 +9,15 @@
 //! `writeback` later sends the logs of the journal the second way, too, and so frees the journal.
 //! `leaving` takes a log out of the journal before any change other than an append.
 //!
-//! 1. A flush covers only what was written before it began.
+//! 1. A flush covers only what was written before it began. The simulator's `DurableBeforeAck`
+//!    compares each durable end with the disk.
 //! 2. A log is in one flush at a time, and nothing else syncs its active segment. So the flush
-//!    learns of each failure.
+//!    learns of each failure. `take_queued` and `finish` assert the flag `FLUSHING`.
 //! 3. A failed sync is never retried: the pages may be lost although they still read back. The
-//!    directory is offline from then on, and every request fails at once.
-//! 4. The queues are bounded by the number of logs: each is in them at most once.
+//!    directory is offline from then on, and every request fails at once. The simulator's
+//!    `FailedSyncNeverDurable` checks this.
+//! 4. The queues are bounded by the number of logs: each is in them at most once. `take_queued`
+//!    asserts that each entry has the flag `QUEUED`, and clears it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -124,7 +127,6 @@ struct Shared {
     queue: Mutex<Queue>,
     /// The file that takes the next frame. The lock is held during each flush through the journal.
     journal: tokio::sync::Mutex<Option<JournalFile>>,
-    first_generation: OnceLock<u64>,
     /// Wakes the loop when it waits.
     work: Notify,
     offline: OnceLock<Arc<DirectoryOffline>>,
@@ -150,6 +152,7 @@ struct Queue {
     leaving: BTreeMap<TopicIdPartition, usize>,
     in_place: InPlaceQueue,
     journaled: LiveLogs<Arc<dyn Flushable>>,
+    journaled_logs_max: usize,
     /// A partition was flushed. Until then the directory has no journal.
     wants_journal: bool,
     is_waiting: bool,
@@ -209,12 +212,12 @@ impl Flusher {
                 leaving: BTreeMap::new(),
                 in_place: InPlaceQueue::default(),
                 journaled: LiveLogs::new(0),
+                journaled_logs_max: usize::MAX,
                 wants_journal: false,
                 is_waiting: false,
                 phase: Phase::Running,
             }),
             journal: tokio::sync::Mutex::default(),
-            first_generation: OnceLock::new(),
             work: Notify::new(),
             offline: OnceLock::new(),
             changed: Notify::new(),
@@ -408,6 +411,7 @@ impl Shared {
         }
 
         let before = log.flush_flags().clear(done);
+        assert!(before & FLUSHING != 0, "a flush ends once");
         if before & done & WRITE_BACK != 0 {
             self.changed.notify_waiters();
         }

@@ -12,62 +12,58 @@
 //! | 3. All segments are synced, and `unsynced-segments` is removed | replays what it finds |
 //! | 4. The older file is removed, and then the newer one, which may void its entries | finds no journal |
 //!
-//! `frame` is the format, `file` writes it, `scan` finds frames and damage, and `replay` applies
-//! them at a start. `flusher` decides what is written, and `flusher/writeback` frees the files.
+//! `frame` is the format, and `file` writes it. `flusher` decides what is written, and
+//! `flusher/writeback` frees the files. At a start, `scan` finds frames and damage, `decision` is
+//! the table of what follows, and `replay` carries that out. `lockout` keeps other programs away.
 
+use std::fmt::Display;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use super::LogDirectory;
-use super::reserve::{DiskReserve, ReserveUse};
+use super::files::DirectoryFiles;
 use crate::env::Env;
 use crate::env::disk::Disk;
 use crate::env::erased::DynEnv;
 use crate::env::erased::disk::DynDisk;
-use crate::log::atomic_write::write_atomically;
-use crate::log::write_error::WriteError;
 
+mod decision;
 pub(super) mod file;
 pub mod frame;
 pub(super) mod live_logs;
+#[doc(hidden)]
+pub mod lockout;
 pub mod replay;
 mod scan;
 mod segment_replay;
+mod target;
 
 /// While this file exists, the segments may lack acknowledged records. Without it, a journal that
 /// was removed would look like none.
 pub const MARKER: &str = "unsynced-segments";
-
-/// The marker of a stale journal that is being removed.
-const SET_ASIDE_TEXT: &[u8] = b"The files journal-* are stale, and their records were set aside.\n";
 
 const FILE_PREFIX: &str = "journal-";
 
 /// More generations than one process can use.
 const GENERATIONS_MAX: u64 = 1 << 40;
 
+/// Unsynced segments may hold this fraction of the descriptors. Half of all are for connections,
+/// and flushes in place, indexes and readers need theirs, too.
+const DESCRIPTOR_PARTS: u64 = 8;
+
 pub(super) fn first_generation(env: &DynEnv) -> u64 {
     env.random_u64() >> 1
 }
 
-/// The directories of a node begin at nearby generations, which show that one run has written their
-/// journals. The names of their files still differ, so a misplaced one overwrites no other.
-pub(super) fn begin_run(env: &DynEnv, directories: &[Arc<LogDirectory>]) {
-    if directories.len() < 2 {
-        return;
+/// Without syncfs, only its own descriptor learns of a failed write, so an unsynced segment cannot
+/// give that up.
+fn unsynced_logs_max(files: &DirectoryFiles) -> usize {
+    if files.disk().has_syncfs(files.path()) {
+        return usize::MAX;
     }
 
-    let first = first_generation(env);
-    let distance = GENERATIONS_MAX / directories.len() as u64;
-    for (index, directory) in (0..).zip(directories) {
-        directory.flusher.begin_journal_at(first + index * distance);
-    }
-}
-
-fn is_same_run(generation: u64, other: u64) -> bool {
-    generation.abs_diff(other) < GENERATIONS_MAX
+    let descriptors_max = files.env().usage().and_then(|usage| usage.descriptors_max);
+    descriptors_max.map_or(usize::MAX, |max| (max / DESCRIPTOR_PARTS).max(1) as usize)
 }
 
 /// The generation in the name of a file of the journal.
@@ -90,9 +86,8 @@ fn generations(disk: &DynDisk, directory: &Path) -> io::Result<Vec<u64>> {
 /// The first generation stands twice, so that a damaged digit does not disown the journal.
 fn marker_text(first_generation: u64) -> String {
     format!(
-        "{first_generation} {first_generation}\nThe files {FILE_PREFIX}* may have acknowledged \
-         records that the segments lack.\nStart and stop Ottla before another program uses this \
-         directory.\n"
+        "{first_generation} {first_generation}\nThe journal may have acknowledged records that the \
+         segments lack.\nRun `ottla storage replay` before another program uses this directory.\n"
     )
 }
 
@@ -113,37 +108,21 @@ pub(super) async fn remove(
     assert!(generations.is_sorted(), "the oldest file goes first");
     let files = generations.iter().map(|&generation| file_path(directory, generation));
     let paths: Vec<PathBuf> = [directory.join(MARKER)].into_iter().chain(files).collect();
-    remove_in_order(disk, directory, &paths).await
-}
 
-/// What is left of a stale journal may not look stale. So the marker says it, and goes last.
-async fn remove_stale(
-    disk: &DynDisk,
-    directory: &Path,
-    generations: &[u64],
-    reserve: &DiskReserve,
-) -> io::Result<()> {
-    let marker = directory.join(MARKER);
-    loop {
-        match write_atomically(disk, &marker, SET_ASIDE_TEXT).await {
-            Err(WriteError::DiskFull(error))
-                if reserve.release_if_full(&error, ReserveUse::Essential) => {}
-            written => break written.map_err(WriteError::into_io)?,
-        }
-    }
-
-    let files = generations.iter().map(|&generation| file_path(directory, generation));
-    let paths: Vec<PathBuf> = files.chain([marker]).collect();
-    remove_in_order(disk, directory, &paths).await
-}
-
-async fn remove_in_order(disk: &DynDisk, directory: &Path, paths: &[PathBuf]) -> io::Result<()> {
     for path in paths {
-        match disk.remove(path) {
+        match disk.remove(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             removed => removed?,
         }
         disk.sync_dir(directory).await?;
     }
     Ok(())
+}
+
+/// Adds the remedy to a read error that has stopped a replay.
+fn unreadable(directory: &Path, error: &dyn Display) -> io::Error {
+    io::Error::other(format!(
+        "{error}. Check the disk, or remove {} to start with the records that can be read",
+        directory.join(MARKER).display()
+    ))
 }

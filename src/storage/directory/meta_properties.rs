@@ -16,9 +16,22 @@ pub struct MetaProperties {
     pub node_id: NodeId,
     /// `None` if an old Kafka wrote the file. The directory gets an id then.
     pub directory_id: Option<DirectoryId>,
+    /// What the version said when the file was read.
+    pub(super) access: Access,
     /// Unknown keys are kept.
     others: BTreeMap<String, String>,
 }
+
+/// Whether Kafka and earlier releases may use a directory. See `journal/lockout`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    Unlocked,
+    Locked,
+}
+
+/// Other programs print the version that they refuse, so it tells the operator what to do.
+#[doc(hidden)]
+pub const LOCKED_VERSION: &str = "1-run-ottla-storage-replay-first";
 
 /// Begins the first line, a comment with the checksum of the others.
 const CHECKSUM: &str = "#crc32c ";
@@ -37,6 +50,7 @@ impl MetaProperties {
             cluster_id: cluster_id.to_owned(),
             node_id,
             directory_id: Some(directory_id),
+            access: Access::Unlocked,
             others: BTreeMap::new(),
         }
     }
@@ -47,7 +61,8 @@ impl MetaProperties {
         let mut take = |key: &str| found.remove(key);
         let missing = |key: &str| FormatError::at(end, format!("the file ends without {key}"));
         let (line, version) = take(VERSION).ok_or_else(|| missing(VERSION))?;
-        if version != "1" {
+        let access = if version == LOCKED_VERSION { Access::Locked } else { Access::Unlocked };
+        if access == Access::Unlocked && version != "1" {
             let why = if version == "0" { " (a Kafka with ZooKeeper wrote 0)" } else { "" };
             let problem = format!("{VERSION}={version}, 1 expected{why}");
             return Err(FormatError::at(line, problem));
@@ -70,12 +85,22 @@ impl MetaProperties {
             let problem = "the checksum does not match. Correct the file, and remove this line";
             return Err(FormatError::at(1, problem));
         }
-        Ok(MetaProperties { cluster_id, node_id, directory_id, others })
+        Ok(MetaProperties { cluster_id, node_id, directory_id, access, others })
     }
 
+    /// The text that every program accepts.
     pub fn render(&self) -> String {
+        self.render_for(Access::Unlocked)
+    }
+
+    pub(super) fn render_for(&self, access: Access) -> String {
+        let version = match access {
+            Access::Unlocked => "1",
+            Access::Locked => LOCKED_VERSION,
+        };
+
         let mut all = self.others.clone();
-        all.insert(VERSION.to_owned(), "1".to_owned());
+        all.insert(VERSION.to_owned(), version.to_owned());
         all.insert(CLUSTER_ID.to_owned(), self.cluster_id.clone());
         all.insert(NODE_ID.to_owned(), self.node_id.0.to_string());
         if let Some(id) = self.directory_id {

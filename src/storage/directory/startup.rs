@@ -15,8 +15,8 @@ use crate::config::builder::ExpectedCluster;
 use crate::directory::LogDirectory;
 use crate::directory::error::{DirectoryError, io_error};
 use crate::directory::files::{CleanShutdown, DirectoryFiles, FoundLog, read_text};
-use crate::directory::journal;
-use crate::directory::journal::replay::replay_all;
+use crate::directory::journal::lockout;
+use crate::directory::journal::replay::replay;
 use crate::directory::name::{LogState, METADATA_LOG, METADATA_TOPIC, TopicPartition};
 use crate::directory::open::{Owner, open_all, open_some};
 use crate::env::Env;
@@ -149,6 +149,19 @@ pub async fn format(
     Ok(Formatted { new, metadata_id })
 }
 
+/// Writes the journals of a stopped node into its segments, and lets other programs use its
+/// directories again. The next start recovers the logs as after any crash.
+#[doc(hidden)]
+pub async fn replay_and_unlock(env: &DynEnv, config: &BrokerConfig) -> Result<(), DirectoryError> {
+    let owner = owner(config, &ExpectedCluster::Formatted);
+    let mut directories = Vec::new();
+    for files in open_all(env, &paths(config), &owner).await? {
+        directories.push(Arc::new(LogDirectory::open(env, files).await?));
+    }
+
+    lockout::replay_and_unlock(directories, Path::new(config.metadata_dir())).await
+}
+
 /// Two logs of one name must be of different topics.
 async fn namesakes(
     env: &DynEnv,
@@ -253,12 +266,16 @@ impl LogDirectories {
         }
         opened.get(&metadata).files.format().await?;
 
-        let unopened = failed.iter().find_map(|files| files.failure.as_ref());
-        replay_all(&opened.directories, unopened, copies, may_fail).await?;
-        journal::begin_run(env, &opened.directories);
+        for directory in &opened.directories {
+            match replay(directory, copies).await {
+                Err(error) if may_fail(directory.files.path()) => {
+                    directory.flusher.take_offline(std::io::Error::other(error));
+                }
+                replayed => replayed?,
+            }
+        }
 
         for directory in &opened.directories {
-            // An offline directory keeps its journal, and this marker shows that the journal is stale.
             let shutdown = match directory.flusher.offline() {
                 Some(_) => None,
                 None => directory.files.take_clean_shutdown().await?,

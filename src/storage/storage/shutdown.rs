@@ -2,10 +2,11 @@
 //!
 //! | Durable step | A start after it |
 //! |---|---|
-//! | 1. All logs are synced | recovers from the last checkpoint |
+//! | 1. All logs are synced, the journal is removed, and the directory is unlocked | recovers from the last checkpoint |
 //! | 2. The checkpoints are written | recovers, and has nothing to read |
 //! | 3. The directory is marked as clean | recovers no log |
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,6 +17,7 @@ use tokio::sync::OwnedRwLockWriteGuard;
 use crate::directory::LogDirectory;
 use crate::directory::error::DirectoryError;
 use crate::directory::health::HANGING;
+use crate::directory::journal::lockout;
 use crate::directory::reserve::ReserveUse;
 use crate::env::clock::Clock;
 use crate::env::{Env, Task};
@@ -66,6 +68,9 @@ impl Storage {
         let (metadata_end, epoch) = durable();
         let epoch = epoch.filter(|_| !is_suspect);
 
+        // The metadata directory can be unlocked only after all others.
+        let metadata_dir = self.metadata_dir();
+        responsive.sort_by_key(|directory| directory.files.path() == metadata_dir);
         for directory in responsive {
             self.unless_hanging(
                 directory,
@@ -73,6 +78,10 @@ impl Storage {
             )
             .await;
         }
+    }
+
+    fn metadata_dir(&self) -> PathBuf {
+        self.settings().config.metadata_dir().into()
     }
 
     async fn wait_until_idle(&self, directory: &LogDirectory) -> OwnedRwLockWriteGuard<()> {
@@ -116,6 +125,12 @@ impl Storage {
         directory.sync_metadata_offset().await;
         if let Err(offline) = directory.flusher.close().await {
             error!(%offline, "not shut down cleanly");
+            return;
+        }
+        if let Err(error) =
+            lockout::unlock(directory, &self.directories, &self.metadata_dir()).await
+        {
+            error!(%error, "not shut down cleanly");
             return;
         }
         let mut done = self.close_logs(directory, &self.partitions.in_directory(directory)).await;

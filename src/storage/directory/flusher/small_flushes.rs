@@ -79,11 +79,16 @@ impl<'a> SmallFlushes<'a> {
             // An append from now on requests another flush.
             let flags = log.flush_flags();
             assert!(!flags.set(FLUSHING), "a log enters the queue after its flush");
-            flags.clear(QUEUED);
+            let before = flags.clear(QUEUED);
+            assert!(before & QUEUED != 0, "a log is in the queue at most once");
 
-            let is_leaving = |id| voids.contains(&id) || shared.queue().leaving.contains_key(&id);
+            let is_admitted = |id| {
+                let queue = shared.queue();
+                let is_leaving = voids.contains(&id) || queue.leaving.contains_key(&id);
+                !is_leaving && queue.journaled.admits(id, queue.journaled_logs_max)
+            };
             let may_use_journal =
-                has_room && !flags.has(WRITE_BACK) && !log.journal_id().is_some_and(is_leaving);
+                has_room && !flags.has(WRITE_BACK) && log.journal_id().is_none_or(is_admitted);
             match if may_use_journal { log.begin_small_flush() } else { Unflushed::InPlace } {
                 Unflushed::Nothing => shared.finish(log, None, FLUSHING),
                 Unflushed::InPlace => shared.flush_in_place(log),

@@ -540,3 +540,15 @@ async fn every_append_becomes_durable_on_a_real_disk() {
     assert!(logs.iter().all(|log| log.state.lock().unwrap().durable_end == Offset(50)));
     assert_eq!(flusher.counts().logs, 300);
 }
+
+#[tokio::test]
+async fn logs_beyond_the_limit_of_the_journal_sync_in_place() {
+    let (env, flusher) = with_journal().await;
+    flusher.shared.queue().journaled_logs_max = 1;
+    let [first, second] = partitions(&env, ["a", "b"], Size::Small);
+
+    for log in [&first, &second, &first] {
+        log.durable(log.append(&flusher).unwrap()).await;
+    }
+    assert_eq!(synced(&env), ["journal", "b", "journal"]);
+}

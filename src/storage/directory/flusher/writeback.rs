@@ -31,9 +31,11 @@ const SYNCED_IN_A_HURRY: usize = 48;
 type Outcome = Result<(), Arc<DirectoryOffline>>;
 
 impl Flusher {
-    /// Without this call, the directory draws a generation of its own.
-    pub(crate) fn begin_journal_at(&self, generation: u64) {
-        self.shared.first_generation.set(generation).expect("no partition was flushed yet");
+    /// Further logs sync in place. With 0, the directory gets no journal.
+    pub(crate) fn limit_journal(&self, logs_max: usize) {
+        let mut queue = self.shared.queue();
+        assert!(!queue.wants_journal, "no partition is flushed before its directory is locked");
+        queue.journaled_logs_max = logs_max;
     }
 
     /// Whether small appends were flushed lately. A burst of other writes would delay the next ones.
@@ -82,7 +84,9 @@ impl Flusher {
 
     /// The task that creates, recycles and removes the files. An offline directory keeps them.
     pub(super) async fn maintain_journal(self) {
-        let is_wanted = |queue: &Queue| queue.wants_journal || queue.phase != Phase::Running;
+        let is_wanted = |queue: &Queue| {
+            (queue.wants_journal && queue.journaled_logs_max > 0) || queue.phase != Phase::Running
+        };
         if self.shared.until(is_wanted).await.is_ok() && self.is_running() {
             _ = self.run_journal().await;
         }
@@ -93,8 +97,7 @@ impl Flusher {
 
     async fn run_journal(&self) -> Outcome {
         let shared = &self.shared;
-        let mut oldest =
-            *shared.first_generation.get_or_init(|| journal::first_generation(&shared.env));
+        let mut oldest = journal::first_generation(&shared.env);
 
         if let Some(mut spare) = self.create_journal(oldest).await {
             while self.wait_for_switch().await? {

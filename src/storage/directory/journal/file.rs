@@ -21,7 +21,7 @@ const LABEL_END: u32 = BLOCK_BYTES as u32;
 const GROWTH_FRAMES: u32 = 64;
 
 /// The flush that writes such a step takes 16 ms more on a volume of 125 MB/s.
-pub(super) const GROWTH_BYTES_MAX: u32 = 2 << 20;
+const GROWTH_BYTES_MAX: u32 = 2 << 20;
 
 /// Linux caches a larger write in larger pages, and visits each of their blocks at every fsync.
 static ZEROS: [u8; 16 << 10] = [0; 16 << 10];

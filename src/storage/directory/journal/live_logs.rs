@@ -40,6 +40,11 @@ impl<L: Clone> LiveLogs<L> {
         self.used_bytes < self.bytes_max
     }
 
+    /// Whether `id` may get an entry, if at most `logs_max` logs may have any.
+    pub fn admits(&self, id: TopicIdPartition, logs_max: usize) -> bool {
+        self.current.len() + self.previous.len() < logs_max || self.contains(id)
+    }
+
     /// Whether the writeback must hurry, or flushes will find no room.
     pub fn is_half_full(&self) -> bool {
         self.used_bytes >= self.bytes_max / 2

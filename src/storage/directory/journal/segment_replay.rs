@@ -1,7 +1,7 @@
 //! Writes the batches of the journal back into one segment.
 //!
-//! Another program may have used the segment since, and a void may be lost. So a batch is written
-//! only behind the very batch that it followed, and never over another intact batch.
+//! A void may be lost, and another program may have used a directory that was not locked. So a
+//! batch is written only behind the very batch that it followed, and never over another intact one.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -45,8 +45,6 @@ pub(super) struct Placement {
     writes: Vec<Range<usize>>,
     /// The batches that the segment lacks, and does not take.
     pub unplaced: Vec<u8>,
-    /// The segment has other records in place of ours, which only another program can have written.
-    pub meets_other_records: bool,
     /// A failed read may be the only reason why a writable batch is unplaced.
     pub read_error: Option<io::Error>,
 }
@@ -81,11 +79,9 @@ impl Run {
             if rest.starts_with(batch) {
                 is_anchored = true;
             } else if is_anchored {
-                let other = other_batch(file, self.position + at as u64, rest, &header).await?;
-                // Another epoch alone may be a flipped bit.
-                placement.meets_other_records |=
-                    other.is_some_and(|other| other.crc() != header.crc());
-                is_anchored = is_writable && other.is_none();
+                let position = self.position + at as u64;
+                is_anchored =
+                    is_writable && !has_other_batch(file, position, rest, &header).await?;
             }
             at = part.end;
 
@@ -98,6 +94,19 @@ impl Run {
             }
         }
         Ok(placement)
+    }
+
+    /// The batches that have `offset` or later ones.
+    pub fn batches_from(&self, offset: Offset) -> io::Result<&[u8]> {
+        let mut rest = &self.bytes[..];
+        while !rest.is_empty() {
+            let header = BatchHeader::parse(rest).map_err(io::Error::other)?;
+            if header.last_offset() >= offset {
+                break;
+            }
+            rest = rest.get(header.size_bytes() as usize..).ok_or(io::ErrorKind::InvalidData)?;
+        }
+        Ok(rest)
     }
 
     /// The caller syncs the file.
@@ -119,24 +128,24 @@ impl Placement {
     }
 }
 
-/// The intact batch that begins at `position`, where the file has `found`, unless that is `ours`.
-async fn other_batch(
+/// Whether an intact batch other than `ours` begins at `position`, where the file has `found`.
+async fn has_other_batch(
     file: &DynFile,
     position: u64,
     found: &[u8],
     ours: &BatchHeader,
-) -> io::Result<Option<BatchHeader>> {
-    let Ok(header) = BatchHeader::parse(found) else { return Ok(None) };
+) -> io::Result<bool> {
+    let Ok(header) = BatchHeader::parse(found) else { return Ok(false) };
     let size = header.size_bytes();
 
     // The CRC does not cover the base offset, so a torn write may leave ours intact with another one.
     let is_ours = header.crc() == ours.crc() && header.leader_epoch() == ours.leader_epoch();
     if is_ours || position + u64::from(size) > file.len()? {
-        return Ok(None);
+        return Ok(false);
     }
 
     let bytes = Bytes::from(read_readable(file, position, size as usize).await?.bytes);
-    Ok(Batch::parse(&bytes).is_ok_and(|batch| batch.verify_crc().is_ok()).then_some(header))
+    Ok(Batch::parse(&bytes).is_ok_and(|batch| batch.verify_crc().is_ok()))
 }
 
 pub(super) async fn read_readable(file: &DynFile, from: u64, len: usize) -> io::Result<Readable> {

@@ -1,14 +1,18 @@
-//! What a start makes of a journal that is intact, damaged, stale or foreign.
+//! What a start makes of a journal that is intact, damaged or foreign, and who is locked out.
 
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::node::Promises;
 use super::*;
 use crate::config::broker::BrokerConfig;
 use crate::config::builder::ExpectedCluster;
-use crate::directory::journal::frame::BLOCK_BYTES;
-use crate::directory::startup::Copies;
+use crate::directory::journal::frame::{Append, BLOCK_BYTES, FrameBuilder, UncheckedFrame};
+use crate::directory::meta_properties::LOCKED_VERSION;
+use crate::directory::startup::{self, Copies};
 use crate::env::disk::Disk;
+use crate::log::small_appends::BatchMark;
+use crate::protocol::records::batch::BatchHeader;
 use crate::types::LeaderEpoch;
 
 const SEGMENT: &str = "/a/t-0/00000000000000000000.log";
@@ -74,6 +78,16 @@ fn batches_in(disk: &MemoryDisk, path: &Path) -> Vec<Batch> {
     Batch::split_all(disk.contents(path).unwrap().into()).unwrap()
 }
 
+pub fn is_locked(disk: &MemoryDisk, directory: &str) -> bool {
+    let text = disk.contents(&Path::new(directory).join("meta.properties")).unwrap();
+    String::from_utf8(text).unwrap().contains(LOCKED_VERSION)
+}
+
+pub async fn replay_and_unlock(env: &MemoryEnv) -> Result<(), String> {
+    let config = BrokerConfig::resolve(&node::options_with("/a,/b")).unwrap();
+    startup::replay_and_unlock(&env.erased(), &config).await.map_err(|error| error.to_string())
+}
+
 #[test]
 fn a_start_replays_what_only_the_journal_has_and_removes_it() {
     let crashed = Crashed::new();
@@ -90,6 +104,139 @@ fn a_clean_stop_leaves_whole_segments_and_no_journal() {
 
     assert_eq!(batches_in(&stopped.disk, Path::new(SEGMENT)).len(), 5);
     assert!(stopped.files("/journal-").is_empty() && stopped.files(MARKER).is_empty());
+    assert!(!is_locked(&stopped.disk, "/a") && !is_locked(&stopped.disk, "/b"));
+}
+
+#[test]
+fn an_offline_directory_keeps_the_metadata_directory_locked() {
+    let stopped = Crashed::after(1, async |node| {
+        node.storage.directories[1].flusher.take_offline(io::Error::other("EIO"));
+        node.storage.stop(None, || (Offset(0), None)).await;
+    });
+
+    assert!(is_locked(&stopped.disk, "/a") && is_locked(&stopped.disk, "/b"));
+}
+
+#[test]
+fn a_replay_without_a_start_unlocks_only_if_the_journal_is_whole() {
+    for is_damaged in [false, true] {
+        let crashed = Crashed::new();
+        if is_damaged {
+            crashed.disk.remove(&crashed.journal()).unwrap();
+        }
+
+        let replayed = run(&crashed.disk, 9, async |env| replay_and_unlock(&env).await);
+        assert_eq!(replayed.is_err(), is_damaged);
+
+        let disk = crashed.disk.after_power_loss(|_| 0);
+        assert_eq!([is_locked(&disk, "/a"), is_locked(&disk, "/b")], [is_damaged; 2]);
+        assert_eq!(batches_in(&disk, Path::new(SEGMENT)).len(), if is_damaged { 1 } else { 5 });
+    }
+}
+
+#[test]
+fn a_node_without_room_for_the_lock_starts_and_uses_no_journal() {
+    let stopped =
+        Crashed::after(1, async |node| node.storage.stop(None, || (Offset(0), None)).await);
+    stopped.disk.set_hook(|disk, call| {
+        let is_locking = disk.paths().iter().any(|path| path.ends_with("meta.properties.tmp"));
+        match call {
+            Call::Write if is_locking => Err(io::ErrorKind::StorageFull.into()),
+            _ => Ok(()),
+        }
+    });
+
+    run(&stopped.disk, 9, async |env| {
+        let mut node = Node::start(&env, stopped.promises.clone()).await.unwrap();
+        node.storage.directories[0].flusher.reserve().refill().unwrap();
+        node.write_to_journal(1).await;
+        env.clock().sleep(Duration::from_secs(2)).await;
+        node.write_to_journal(2).await;
+    });
+
+    assert!(!is_locked(&stopped.disk, "/a") && stopped.files("/journal-").is_empty());
+    assert_eq!(batches_in(&stopped.disk.after_power_loss(|_| 0), Path::new(SEGMENT)).len(), 8);
+}
+
+#[test]
+fn the_mark_of_a_clean_stop_counts_for_nothing_beside_a_journal() {
+    let crashed = Crashed::new();
+    crashed.disk.put(Path::new("/a/.kafka_cleanshutdown"), vec![]);
+
+    assert_eq!(crashed.start().unwrap(), [0, 1, 2, 3, 4]);
+    assert!(crashed.kept().is_empty());
+}
+
+#[test]
+fn a_write_error_of_the_last_process_does_not_stop_the_replay() {
+    let crashed = Crashed::new();
+    let syncs = AtomicUsize::new(0);
+    // The syncs of the log directory and of its parent come before that of the segment.
+    crashed.disk.set_hook(move |_, call| match call {
+        Call::Sync if syncs.fetch_add(1, Ordering::Relaxed) == 2 => Err(io::Error::other("EIO")),
+        _ => Ok(()),
+    });
+
+    assert_eq!(crashed.start().unwrap(), [0, 1, 2, 3, 4]);
+    assert_eq!(batches_in(&crashed.disk.after_power_loss(|_| 0), Path::new(SEGMENT)).len(), 5);
+}
+
+#[test]
+fn a_journal_larger_than_one_read_is_replayed_or_kept_whole() {
+    for has_segment in [true, false] {
+        let crashed = Crashed::new();
+        let mut journal = crashed.disk.contents(&crashed.journal()).unwrap();
+        journal.truncate(BLOCK_BYTES);
+        let header = UncheckedFrame::parse(&journal).unwrap().header;
+
+        let batch_at = |offset| crashed.batches[0].at_offset(Offset(offset), LeaderEpoch(0));
+        let mut segment = batch_at(0).to_bytes().to_vec();
+        let batch_bytes = segment.len();
+        for offsets in [1..2, 2..300, 300..4500, 4500..4501, 4501..4600] {
+            let mut frame = FrameBuilder::default();
+            for offset in offsets {
+                let last = BatchHeader::parse(&segment[segment.len() - batch_bytes..]).unwrap();
+                let batch = batch_at(offset).to_bytes();
+                frame.push_append(&Append {
+                    log: (node::TOPIC_ID, 0),
+                    name: "t-0",
+                    segment: Offset(0),
+                    position: segment.len() as u32,
+                    follows: BatchMark::of(&last),
+                    batches: &batch,
+                });
+                segment.extend_from_slice(&batch);
+            }
+            journal.extend_from_slice(frame.finish(header));
+        }
+        crashed.disk.put(&crashed.journal(), journal);
+        if !has_segment {
+            crashed.disk.remove(Path::new(SEGMENT)).unwrap();
+        }
+
+        run(&crashed.disk, 9, async |env| replay_and_unlock(&env).await).unwrap();
+        if has_segment {
+            assert!(crashed.disk.contents(Path::new(SEGMENT)).unwrap() == segment);
+        } else {
+            assert_eq!(crashed.files("-stray/").len(), 1);
+            assert_eq!(crashed.kept(), Vec::from_iter(1..4600));
+        }
+    }
+}
+
+#[test]
+fn the_refusal_of_surplus_files_names_the_two_to_keep() {
+    let crashed = Crashed::new();
+    let own = crashed.files("/journal-");
+    for generation in [0, u64::MAX - 1] {
+        let copy = crashed.disk.contents(&own[0]).unwrap();
+        crashed.disk.put(Path::new(&format!("/a/journal-{generation:020}")), copy);
+    }
+
+    let error = crashed.start().unwrap_err();
+    for path in own {
+        assert!(error.contains(path.file_name().unwrap().to_str().unwrap()), "{error}");
+    }
 }
 
 #[test]
@@ -214,8 +361,7 @@ fn what_another_program_has_written_stays_and_our_records_are_kept_beside_it() {
 
 #[test]
 fn nothing_is_appended_to_a_segment_that_another_program_has_closed_or_replaced() {
-    let changes: [fn(&Crashed); 3] = [
-        |crashed| crashed.disk.put(Path::new("/a/.kafka_cleanshutdown"), vec![]),
+    let changes: [fn(&Crashed); 2] = [
         |crashed| crashed.disk.put(Path::new("/a/t-0/00000000000000000001.log"), vec![]),
         |crashed| crashed.put_segment(&[crashed.batches[4].at_offset(Offset(0), LeaderEpoch(0))]),
     ];
@@ -230,8 +376,8 @@ fn nothing_is_appended_to_a_segment_that_another_program_has_closed_or_replaced(
 }
 
 #[test]
-fn records_expire_only_if_retention_has_seen_them() {
-    for (next_base, kept) in [(1, vec![1, 2, 3, 4]), (4, vec![1, 2, 3, 4]), (5, vec![])] {
+fn only_records_below_the_first_segment_have_expired() {
+    for (next_base, kept) in [(1, vec![1, 2, 3, 4]), (4, vec![4]), (5, vec![])] {
         let crashed = Crashed::new();
         crashed.disk.remove(Path::new(SEGMENT)).unwrap();
         crashed.disk.put(Path::new(&format!("/a/t-0/{next_base:020}.log")), vec![]);
@@ -251,24 +397,6 @@ fn a_segment_that_cannot_be_read_for_a_while_keeps_its_journal() {
     crashed.disk.remove(Path::new(SEGMENT)).unwrap();
     crashed.put_segment(&crashed.batches[..1]);
     assert_eq!(crashed.start().unwrap(), [0, 1, 2, 3, 4]);
-}
-
-#[test]
-fn other_records_in_one_segment_keep_the_whole_journal_out() {
-    let crashed = Crashed::after(1, async |node| {
-        node.segment_bytes = 1000;
-        node.write(2).await;
-    });
-    let second = Path::new("/a/t-0/00000000000000000005.log");
-    assert_eq!(batches_in(&crashed.disk, second).len(), 1);
-
-    let mut theirs = crashed.batches.clone();
-    theirs[4] = theirs[0].at_offset(Offset(4), LeaderEpoch(0));
-    crashed.put_segment(&theirs);
-
-    assert_eq!(crashed.start().unwrap(), [0, 1, 2, 3, 4, 5]);
-    assert_eq!(batches_in(&crashed.disk, second).len(), 1);
-    assert_eq!(BTreeSet::from_iter(crashed.kept()), [4, 6].into());
 }
 
 #[test]

@@ -9,6 +9,7 @@ use crate::config::broker::BrokerConfig;
 use crate::config::builder::ExpectedCluster;
 use crate::config::layers::{Layers, Origin, Setting};
 use crate::config::quota::ReplicationQuotas;
+use crate::directory::journal::lockout;
 use crate::directory::startup::LocatedLogs;
 use crate::log::cleaner::CleanError;
 use crate::log::epochs::EpochEndOffset;
@@ -157,6 +158,8 @@ impl Node {
             .map_err(|it| it.to_string())?;
         disks.check_and_format(&[], std::iter::empty()).await.map_err(|it| it.to_string())?;
         env.disk().put(Path::new("/a/__cluster_metadata-0/quorum-state"), Vec::new());
+        let locked = lockout::lock_all(&disks.directories, &disks.directories[0]).await;
+        locked.map_err(|error| error.to_string())?;
         let (publisher, metadata) = metadata_channel(Arc::default());
         let settings = ArcSwap::from_pointee(Settings {
             layers,

@@ -5,6 +5,7 @@
 use std::path::PathBuf;
 use std::sync::atomic::AtomicUsize;
 
+use super::journal::is_locked;
 use super::node::{NEW_ID, Promises};
 use super::*;
 
@@ -116,6 +117,12 @@ fn key(disk: &MemoryDisk, promises: &Promises) -> Checked {
 
 /// With `interrupts`, returns what a power loss during this start could leave.
 fn start_and_check(disk: &MemoryDisk, promises: &Promises, interrupts: bool) -> Vec<MemoryDisk> {
+    for directory in ["/a", "/b"] {
+        if disk.contents(&Path::new(directory).join("unsynced-segments")).is_some() {
+            assert!(is_locked(disk, directory) && is_locked(disk, "/a"), "others are locked out");
+        }
+    }
+
     let losses = Arc::new(Mutex::new(Vec::new()));
     let recorded = losses.clone();
     disk.set_hook(move |disk, call| {
@@ -179,6 +186,15 @@ fn replay() {
         node.storage.directories[0].flusher.take_offline(io::Error::other("the process ends"));
         node.env.disk().release_locks();
         _ = Node::start(&node.env, node.promises.clone()).await;
+    });
+}
+
+#[test]
+fn replay_and_unlock() {
+    sweep(&[], async |node| {
+        node.storage.directories[0].flusher.take_offline(io::Error::other("the process ends"));
+        node.env.disk().release_locks();
+        _ = journal::replay_and_unlock(&node.env).await;
     });
 }
 
