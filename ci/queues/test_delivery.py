@@ -2,6 +2,7 @@
 
 import json
 import re
+import subprocess
 import urllib.request
 
 import shares
@@ -140,6 +141,8 @@ def test_kafka_and_ottla_serve_each_other_and_open_each_others_state(tmp_path):
         for number, kind in ((1, "ottla"), (2, "kafka")):
             cluster.nodes[number].kill()
             cluster.replace(number, kind)
+        config = cluster.nodes[2].directory / "server.properties"
+        subprocess.run([cluster.nodes[1].binary, "storage", "replay", "--config", config], check=True)
         cluster.start()
         assert len(list(members([(2, 3, 2), (10, 19, 1)]))) == count
     finally:

@@ -26,6 +26,7 @@ use ottla_storage::directory::startup;
 
 use super::failure::Failure;
 use super::log::metadata::read_image;
+use super::logging::{self, LogFormat};
 use super::owner::OwnerCheck;
 use super::table::Printer;
 use super::{load, output, serve};
@@ -44,6 +45,14 @@ Use this only if the other controllers will never return with their disks: metad
 they had is lost. If several controllers have survived, choose the one whose log has the highest
 epoch, and then the highest end offset. Afterwards start this node first, then the others, and
 add them as voters again (controller.quorum.auto.join.enable=true does that).";
+
+const REPLAY_HELP: &str = "\
+Examples:
+  ottla storage replay --config server.properties
+
+After a crash, the newest records may be only in the journal, so Kafka and earlier releases refuse
+the log directories. Run this with the node's own configuration before you start one of them.
+After a clean stop it changes nothing. `ottla serve` replays by itself.";
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
@@ -65,6 +74,14 @@ pub enum Command {
     /// Make this stopped controller the only voter, after a majority of the controllers was lost
     #[command(after_help = RECOVER_HELP)]
     RecoverQuorum(RecoverQuorum),
+    /// Replay the journal of a crashed node, so that Kafka or an earlier release can start
+    #[command(after_help = REPLAY_HELP)]
+    Replay {
+        #[command(flatten)]
+        configuration: Configuration,
+        #[command(flatten)]
+        owner: OwnerCheck,
+    },
 }
 
 #[derive(Args, Clone, Debug)]
@@ -142,6 +159,7 @@ pub fn run(command: &Command) -> Result<(), Failure> {
         Command::Info { configuration, json } => info(&load_with(configuration, None)?, *json),
         Command::Format(arguments) => format(arguments),
         Command::RecoverQuorum(arguments) => recover(arguments),
+        Command::Replay { configuration, owner } => replay(&load_with(configuration, None)?, owner),
     }
 }
 
@@ -214,6 +232,32 @@ fn format(arguments: &Format) -> Result<(), Failure> {
 pub fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
     TokioEnv::runtime()
         .map_err(|error| Failure::Other(format!("the runtime does not start: {error}")))
+}
+
+fn replay(start: &StartupConfig, owner: &OwnerCheck) -> Result<(), Failure> {
+    // An empty directory may be the mount point of a disk that has a journal.
+    let paths = startup::paths(&start.config);
+    for path in &paths {
+        if !path.join(meta_properties::FILE_NAME).try_exists().unwrap_or(true) {
+            return Err(Failure::Data(format!(
+                "{} has no meta.properties. Pass the node's own configuration, and mount all its \
+                 disks. Leave a directory out of log.dirs only if it is new, or lost for good",
+                path.display()
+            )));
+        }
+    }
+    owner.check(start)?;
+
+    // The log says which records did not fit their segments.
+    logging::start(LogFormat::Plain);
+    let runtime = runtime()?;
+    let env = DynEnv::new(TokioEnv::new(runtime.handle().clone()));
+    let replayed = runtime.block_on(startup::replay_and_unlock(&env, &start.config));
+    replayed.map_err(|error| node_failure(error.into()))?;
+
+    paths.iter().try_for_each(|path| {
+        output::print_data(&format!("{} needs no journal, and is unlocked.", path.display()))
+    })
 }
 
 fn recover(arguments: &RecoverQuorum) -> Result<(), Failure> {

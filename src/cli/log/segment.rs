@@ -65,7 +65,7 @@ fn warn_of_journal(path: &Path) {
     if File::open(directory.join(".lock")).ok().and_then(holder).is_none() {
         output::warn(&format!(
             "{} was not shut down cleanly, and its newest records may be only in its journal. \
-             Start and stop the node to have them in the segments",
+             Run `ottla storage replay` to have them in the segments",
             directory.display()
         ));
     }

@@ -1,0 +1,111 @@
+"""A crashed node locks other programs out until its journals are replayed."""
+
+import os
+import subprocess
+
+import brokers
+import pytest
+import sick_disks
+from batches import batch
+from clusters import ask, wait_until
+
+BATCH = batch([b"x"])
+
+
+def create(node, partitions):
+    topic = {"name": "keyed", "num_partitions": partitions, "replication_factor": 1}
+    ask(node, "CreateTopics", 4, {"topics": [topic], "timeout_ms": 30_000})
+    wait_until(lambda: write(node, [partitions - 1]))
+
+
+def write(node, partitions):
+    data = [{"name": "keyed", "partition_data": [{"index": index, "records": BATCH} for index in partitions]}]
+    [topic] = ask(node, "Produce", 9, {"acks": -1, "timeout_ms": 60_000, "topic_data": data})["responses"]
+    return not any(partition["error_code"] for partition in topic["partition_responses"])
+
+
+def is_journaled(directory):
+    return any(b"keyed-" in file.read_bytes() for file in directory.glob("journal-*"))
+
+
+def storage(node, *arguments):
+    command = [node.binary, "storage", *arguments, "--config", node.directory / "server.properties"]
+    return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+
+
+def locks(node):
+    return ["version=1" not in file.read_text().split() for file in node.directory.glob("*/meta.properties")]
+
+
+def sizes(node):
+    return {segment: segment.stat().st_size for segment in node.directory.glob("*/keyed-*/*.log")}
+
+
+@pytest.fixture
+def node(tmp_path):
+    """A running node with two log directories, whose last batches are in the journals."""
+    options = {"log.flush.offset.checkpoint.interval.ms": 3_600_000}
+    cluster = sick_disks.TwoDisks(tmp_path, ["ottla"], options=options)
+    try:
+        node = cluster.start().nodes[1]
+        create(node, 2)
+        wait_until(lambda: write(node, [0, 1]) and is_journaled(node.data) and is_journaled(node.directory / "second"))
+        yield node
+    finally:
+        cluster.discard()
+
+
+def test_a_replay_completes_the_segments_and_unlocks_all_directories(node):
+    node.kill()
+    whole = sizes(node)
+    for segment, size in whole.items():
+        os.truncate(segment, size - len(BATCH))
+    assert locks(node) == [True, True]
+
+    for _ in range(2):
+        assert storage(node, "replay").returncode == 0
+        assert sizes(node) == whole
+        assert locks(node) == [False, False]
+        assert not list(node.directory.glob("*/journal-*"))
+
+
+def test_a_start_script_works_after_a_crash(node):
+    node.kill()
+    assert "version=1}" in storage(node, "info").stdout
+    assert storage(node, "format", "-t", brokers.CLUSTER_ID, "--ignore-formatted").returncode == 0
+    assert locks(node) == [True, True]
+
+    node.start().stop()
+    assert locks(node) == [False, False]
+
+
+def test_a_replay_refuses_a_running_node_and_a_missing_disk(node):
+    assert "is in use" in storage(node, "replay").stderr
+    node.kill()
+
+    second = node.directory / "second"
+    second.rename(node.directory / "unmounted")
+    refused = storage(node, "replay")
+    assert refused.returncode == 65
+    assert f"{second} has no meta.properties" in refused.stderr
+    assert locks(node) == [True, True]
+    assert not second.exists()
+
+
+def test_without_syncfs_neither_a_replay_nor_the_journal_uses_up_the_descriptors(tmp_path):
+    partitions = range(150)
+    node = brokers.make("ottla", tmp_path, {})
+    try:
+        create(node.start(), len(partitions))
+        wait_until(lambda: write(node, partitions) and is_journaled(node.data))
+        assert write(node, partitions)
+        node.kill()
+
+        # The node does not trust the syncfs of so old a kernel.
+        node.launcher = ("setarch", "--uname-2.6", "prlimit", "--nofile=128")
+        node.start()
+        wait_until(lambda: write(node, [0]))
+        for first in [*partitions[::10]] * 3:
+            assert write(node, partitions[first : first + 10])
+    finally:
+        node.discard()

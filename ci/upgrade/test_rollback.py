@@ -1,0 +1,26 @@
+"""The release stays out of a directory that today's build has crashed in, until that is replayed."""
+
+import brokers
+import pytest
+
+from . import builds, stored
+
+
+def test_the_release_changes_no_file_of_a_crashed_node_and_starts_after_a_replay(released: brokers.Ottla) -> None:
+    def contents() -> dict[str, bytes]:
+        return {str(file): file.read_bytes() for file in released.data.rglob("*") if file.is_file()}
+
+    released.stop()
+    released.binary = builds.TODAY
+    data = stored.Stored(released.start().address, replicas=1)
+    released.kill()
+    before = contents()
+
+    released.binary = builds.RELEASED
+    with pytest.raises(RuntimeError, match="run-ottla-storage-replay-first"):
+        released.start()
+    assert contents() == before
+
+    builds.output(builds.TODAY, "storage", "replay", "--data-dir", released.data)
+    released.start()
+    data.check()
