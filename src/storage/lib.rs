@@ -23,24 +23,36 @@
 //!
 //! # Invariants
 //!
-//! - A log knows nothing of its topic but the id in `partition.metadata`. Leader epochs never
-//!   decrease along it.
-//! - A full disk rejects appends and serves reads.
-//! - Damage below the recovery point is reported and never truncated, and no reader gets past it.
-//!   Damage below the checkpointed high watermark costs no intact batch.
-//! - No index or checkpoint decides unchecked what is deleted or visible (`log/checksums`), and
-//!   `log/derive` makes all indexes of a segment from its batches.
-//! - An open replica is never given up for damage, and a repair keeps every intact batch.
-//! - A crash at any point of a compaction or a repair leaves the old segments or the new one.
-//! - A recovery point never passes records that only the journal has. A log leaves the journal
-//!   before it is truncated or renamed, and before segments are swapped.
-//! - A failed sync is never repeated: the log directory is offline from then on.
-//! - A checkpoint never has an entry of a deleted log while another log of the same name exists.
-//! - Nothing is awaited under the lock of a partition. An idle partition has no task, no timer, no
-//!   buffer and no open file.
-//! - A replica belongs in at most one log directory, and each directory has its own tasks.
-//! - An object is stored before anything names it, and deleted only as the pure `remote/deletion`
-//!   decides.
+//! Each one names what holds it. Names in CamelCase are checkers of the simulator, and "the sweep"
+//! is `storage/tests/sweep`.
+//!
+//! - A log knows nothing of its topic but the id in `partition.metadata`, which `check_identity`
+//!   compares at each opening. Leader epochs never decrease along it: `log/epochs` asserts that.
+//! - A full disk rejects appends and serves reads: `DrillsSucceed`, in the drill `full_disk`.
+//! - Damage below the recovery point is reported and never truncated, and no reader gets past it:
+//!   `DamageReported`. Damage below the checkpointed high watermark costs no intact batch:
+//!   `LastCopyKept`.
+//! - No index or checkpoint decides unchecked what is deleted or visible: `cargo sim files` damages
+//!   each kind. `log/derive` makes all indexes of a segment from its batches: `IndexMatchesLog`.
+//! - An open replica is never given up for damage, and a repair destroys no record that only this
+//!   replica has: `LastCopyKept`.
+//! - A crash at any point of a compaction or a repair leaves the old segments or the new one: the
+//!   sweep's `clean` and `repair`.
+//! - A recovery point never passes records that only the journal has: `log/offsets` asserts that.
+//! - A log leaves the journal before it is truncated or renamed, and before segments are swapped:
+//!   the sweep asserts that no deleted record comes back.
+//! - A journal is created only where other programs are locked out: the sweep asserts that after
+//!   each power loss.
+//! - A failed sync of an open log is never repeated, and its directory is offline from then on:
+//!   `FailedSyncNeverDurable`.
+//! - A checkpoint never has an entry of a deleted log while another log of the same name exists:
+//!   `RecoveryKeepsDurable`, and the sweep's `delete_and_create_again`.
+//! - Nothing is awaited under the lock of a partition: its guard is not `Send`, as a task must be.
+//! - An idle partition has no task, no timer and no buffer: `tests/allocations.rs` counts its
+//!   bytes. It has no open file: `tests/single_broker/descriptors.rs`.
+//! - A replica belongs in at most one log directory: `storage/replicas` asserts that.
+//! - An object is stored before anything names it: `StoredObjectsComplete`. It is deleted only as
+//!   the pure `remote/deletion` decides: `LastCopyKept` and `TiersKeepRetention`.
 //!
 //! # The way through the files
 //!
