@@ -55,8 +55,6 @@ pub struct LogDirectory {
     /// The high watermarks that the start has read name only synced records. Those of Kafka and
     /// of earlier releases may be further.
     has_synced_high_watermarks: bool,
-    /// Kafka or an earlier release has used the directory before this start.
-    pub(crate) was_foreign: bool,
     written: NodeMutex<Written>,
     /// Held while the offsets of logs are collected, so that older ones cannot replace newer ones.
     gathering: Mutex<()>,
@@ -129,12 +127,8 @@ impl LogDirectory {
         let metadata_offset =
             opened.map_err(io_error("read", &path.join(metadata_offset::FILE_NAME)))?;
 
-        let was_foreign = foreign.contains(&OffsetCheckpoint::RecoveryPoint)
-            || foreign.contains(&OffsetCheckpoint::Replication);
-
         let mut opened = LogDirectory::new(env, directory, offsets, metadata_offset);
         opened.has_synced_high_watermarks = !foreign.contains(&OffsetCheckpoint::Replication);
-        opened.was_foreign = was_foreign;
         // Otherwise the files of an idle directory would never get their checksums.
         opened.written().unwritten = foreign;
         Ok(opened)
@@ -168,7 +162,6 @@ impl LogDirectory {
             flusher,
             metadata_offset,
             has_synced_high_watermarks: false,
-            was_foreign: false,
             written,
             work: Arc::default(),
             gathering: Mutex::default(),
