@@ -56,17 +56,28 @@ pub fn duration_ms(text: &str) -> Option<i64> {
     sum.map(|sum| sum.round() as i64)
 }
 
+/// The minutes by which a zone is ahead of UTC. ISO 8601 writes `Z`, `+01:30`, `+0130` or `+01`.
+#[doc(hidden)]
+pub fn zone_minutes(zone: &str) -> Option<i64> {
+    if zone.eq_ignore_ascii_case("z") {
+        return Some(0);
+    }
+
+    let offset = zone.strip_prefix(['+', '-']).filter(|offset| !offset.contains(['+', '-']))?;
+    let ahead = match offset.split_at_checked(2)? {
+        _ if offset.contains(':') => minutes(offset)?,
+        (hours, "") => minutes(&format!("{hours}:00"))?,
+        (hours, rest) if rest.len() == 2 => minutes(&format!("{hours}:{rest}"))?,
+        _ => return None,
+    };
+    Some(if zone.starts_with('-') { -ahead } else { ahead })
+}
+
 /// The time, and the minutes by which its zone is ahead of UTC.
 fn split_zone(text: &str) -> Option<(&str, i64)> {
-    if let Some(time) = text.strip_suffix(['Z', 'z']) {
-        return Some((time, 0));
-    }
-    match text.find(['+', '-']) {
+    match text.find(['Z', 'z', '+', '-']) {
         None => Some((text, 0)),
-        Some(at) => {
-            let sign = if text[at..].starts_with('-') { -1 } else { 1 };
-            Some((&text[..at], sign * minutes(&text[at + 1..])?))
-        }
+        Some(at) => Some((&text[..at], zone_minutes(&text[at..])?)),
     }
 }
 
@@ -102,6 +113,9 @@ mod tests {
             ("2026-01-31T10:00:00+02:00", Some(1_769_846_400_000)),
             ("2026-01-31T03:00-05:00", Some(1_769_846_400_000)),
             ("2026-12-31T23:59:59Z", Some(1_798_761_599_000)),
+            ("2026-01-31T09:30+0130", Some(1_769_846_400_000)),
+            ("2026-01-31 03:00:00-05", Some(1_769_846_400_000)),
+            ("2026-01-31T08:00+130", None),
             ("2025-02-29", None),
             ("2026-13-01", None),
             ("2026-01-31T25:00", None),

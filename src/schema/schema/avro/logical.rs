@@ -6,6 +6,7 @@ use super::defaults::integer;
 use super::types::Kind;
 use crate::schema::decimal::{Decimal, write_digits};
 use crate::schema::json::Json;
+use crate::types::date::zone_minutes;
 
 const UUID_BYTES: usize = 16;
 /// The bytes of a UUID that a hyphen stands before.
@@ -133,7 +134,7 @@ impl Temporal {
             Temporal::LocalTimestamp(unit) => parse_timestamp(text, unit, 0),
             Temporal::Timestamp(unit) => {
                 let (local, zone) = text.split_at(text.rfind(['Z', 'z', '+', '-'])?);
-                parse_timestamp(local, unit, parse_offset_seconds(zone)?)
+                parse_timestamp(local, unit, 60 * zone_minutes(zone)?)
             }
         }
     }
@@ -242,15 +243,6 @@ fn parse_time(text: &str, unit: Unit) -> Option<i64> {
     let width = unit as usize;
     let fraction = format!("{:0<width$}", fraction.trim_end_matches('0'));
     Some(seconds * unit.per_second() + parse_digits::<i64>(&fraction, width)?)
-}
-
-fn parse_offset_seconds(zone: &str) -> Option<i64> {
-    match zone.split_at_checked(1)? {
-        ("Z" | "z", "") => Some(0),
-        ("+", offset) => Some(60 * parse_minutes(offset)?),
-        ("-", offset) => Some(-60 * parse_minutes(offset)?),
-        _ => None,
-    }
 }
 
 /// Of `18:30`.

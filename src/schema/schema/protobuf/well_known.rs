@@ -10,6 +10,7 @@ use time::{Date, Month, OffsetDateTime};
 use super::names::lower_camel;
 use super::wire::Raw;
 use crate::schema::decimal::{self, Decimal};
+use crate::types::date::zone_minutes;
 
 pub(super) const NULL_VALUE: &str = "google.protobuf.NullValue";
 /// The member of an `Any` that names its type.
@@ -154,7 +155,7 @@ impl Time {
         .ok()?;
         let local = date.with_hms(small(hour)?, small(minute)?, small(second)?).ok()?;
 
-        let seconds = local.assume_utc().unix_timestamp() - offset_seconds(zone)?;
+        let seconds = local.assume_utc().unix_timestamp() - 60 * zone_minutes(zone)?;
         TIMESTAMP_SECONDS.contains(&seconds).then_some(Time { seconds, nanos })
     }
 
@@ -199,18 +200,6 @@ fn split_fraction(text: &str) -> Option<(&str, i32)> {
         (1..=9).contains(&digits.len()) && digits.bytes().all(|digit| digit.is_ascii_digit());
     let nanos = format!("{digits:0<9}").parse().ok().filter(|_| is_valid)?;
     Some((whole, nanos))
-}
-
-fn offset_seconds(zone: &str) -> Option<i64> {
-    if zone.eq_ignore_ascii_case("z") {
-        return Some(0);
-    }
-
-    let [hours @ 0..24, minutes @ 0..60] = numbers(zone.strip_prefix(['+', '-'])?, ':')?[..] else {
-        return None;
-    };
-    let seconds = i64::from(hours) * 3600 + i64::from(minutes) * 60;
-    Some(if zone.starts_with('-') { -seconds } else { seconds })
 }
 
 fn numbers(text: &str, separator: char) -> Option<Vec<u16>> {

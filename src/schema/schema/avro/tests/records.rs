@@ -78,6 +78,7 @@ fn logical_types_are_readable() {
 fn encoding_takes_other_spellings_and_loses_no_digit() {
     let timestamp = parsed(&logical("long", "timestamp-millis"));
     assert_eq!(encoded(&timestamp, "'1970-01-01T01:00:01.5+01:00'"), Ok(long(1_500)));
+    assert_eq!(encoded(&timestamp, "'1970-01-01T00:00:01.5+0000'"), Ok(long(1_500)));
     assert_eq!(encoded(&timestamp, "1500"), Ok(long(1_500)));
     for value in ["'1970-01-01T00:00:00'", "'1970-01-01T00:00:00.0001Z'", "'1970-02-30T00:00:00Z'"]
     {
