@@ -62,6 +62,8 @@ struct State {
     cold: AtomicBool,
     /// Each read and each sync of a directory yields once, so a test can act in the middle of it.
     are_calls_waiting: AtomicBool,
+    /// Each removal of a large file takes this lock.
+    removals: Arc<tokio::sync::RwLock<()>>,
     reads: AtomicU64,
     sleeping: Mutex<Option<SleepingCalls>>,
     pub writes: AtomicU64,
@@ -199,6 +201,11 @@ impl MemoryEnv {
 impl MemoryDisk {
     fn tree(&self) -> MutexGuard<'_, Tree> {
         self.0.tree.lock().unwrap()
+    }
+
+    /// No large file is removed while the result lives, as behind the deletion of a large topic.
+    pub async fn hold_removals(&self) -> tokio::sync::OwnedRwLockWriteGuard<()> {
+        self.0.removals.clone().write_owned().await
     }
 
     /// Sets the free space in bytes. `None` means no limit.
@@ -606,6 +613,13 @@ impl Disk for MemoryDisk {
         self.on_call(Call::Remove)?;
         self.check_fault(path)?;
         self.tree().entries.remove(path).map(drop).ok_or(io::ErrorKind::NotFound.into())
+    }
+
+    async fn remove_large(&self, path: &Path) -> io::Result<()> {
+        if self.0.removals.try_read().is_err() {
+            drop(self.0.removals.read().await);
+        }
+        self.remove(path)
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {

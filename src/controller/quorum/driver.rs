@@ -440,7 +440,7 @@ impl Quorum {
         let unique = env.random_u64() >> 1;
         if let Err(error) = snapshot::write(env.disk(), dir, id, bytes, unique).await {
             self.shared.on_snapshot_write_failed(&error);
-            self.shared.remove_part(id, unique).await;
+            self.shared.remove_part(id, unique);
             return Err(error.into());
         }
         probes::snapshot_written(env, id);

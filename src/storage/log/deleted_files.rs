@@ -43,6 +43,17 @@ pub async fn remove<E: Env>(env: &E, paths: Vec<PathBuf>) {
     }
 }
 
+/// As `remove`, for a caller that others wait for. The removals of a log directory share one queue,
+/// which can be hours long.
+pub fn remove_in_background<E: Env>(env: &E, paths: Vec<PathBuf>) {
+    if paths.is_empty() {
+        return;
+    }
+
+    let owner = env.clone();
+    env.spawn("remove-segments", async move { remove(&owner, paths).await });
+}
+
 /// Frees the space of a deleted log that must keep its name for now. Its topic id stays.
 ///
 /// The log is marked first. Otherwise, if the process ends and the partition comes back to this broker, the files

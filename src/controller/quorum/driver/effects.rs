@@ -290,7 +290,7 @@ impl Shared {
         probes::snapshot_written(&self.env, snapshot);
         info!(%snapshot, "the metadata log continues from a snapshot of the leader");
         let replaced: Vec<_> = replaced.into_iter().filter(|id| *id != snapshot).collect();
-        self.remove_snapshots(&replaced).await;
+        self.remove_snapshots(&replaced);
         Ok(())
     }
 

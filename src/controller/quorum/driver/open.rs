@@ -115,7 +115,7 @@ impl Quorum {
         let replica = Replica::new(raft, log, snapshots);
         let shared = Shared { is_refetched, ..Shared::new(env, flusher, options, replica) };
         let quorum = Quorum { shared: Arc::new(shared) };
-        quorum.shared.remove_snapshots(&outdated).await;
+        quorum.shared.remove_snapshots(&outdated);
 
         quorum.replay_control(recovery_point, log_end.end).await?;
         if let Some(id) = quorum.read_log_id().await {

@@ -56,10 +56,11 @@ impl Quorum {
                         return Err(io_error("rename in", dir)(error));
                     }
                 }
-                removal.remove_files().await;
+                let renamed = deleted_files::paths(dir, removal.bases());
+                deleted_files::remove_in_background(env, renamed);
             }
             self.shared.replica().snapshots.retain(|&id| id != oldest);
-            self.shared.remove_snapshots(&[oldest]).await;
+            self.shared.remove_snapshots(&[oldest]);
         }
         Ok(())
     }
@@ -86,9 +87,10 @@ impl Quorum {
 }
 
 impl Shared {
-    /// Removes the files of snapshots that are not in use any more.
-    pub(super) async fn remove_snapshots(&self, ids: &[SnapshotId]) {
+    /// Removes the files of snapshots that are not in use any more. A start that still finds one
+    /// deletes it again.
+    pub(super) fn remove_snapshots(&self, ids: &[SnapshotId]) {
         let paths = ids.iter().map(|id| self.dir.join(id.to_string()));
-        deleted_files::remove(&self.env, paths.collect()).await;
+        deleted_files::remove_in_background(&self.env, paths.collect());
     }
 }

@@ -6,6 +6,7 @@ use ottla_base::{info, warn};
 
 use crate::client::pool::Peer;
 use crate::env::Env;
+use crate::env::disk::Disk;
 use crate::log::deleted_files;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::fetch_snapshot_request::{self, FetchSnapshotRequest};
@@ -43,12 +44,16 @@ impl Shared {
                 });
             }
         }
-        self.remove_part(id, unique).await;
+        self.remove_part(id, unique);
     }
 
     /// Removes the file of a snapshot that did not get its name. The next attempt has another file.
-    pub(super) async fn remove_part(&self, id: SnapshotId, unique: u64) {
-        deleted_files::remove(&self.env, vec![snapshot::part_path(&self.dir, id, unique)]).await;
+    pub(super) fn remove_part(&self, id: SnapshotId, unique: u64) {
+        // In the queue of removals, the files of repeated attempts would pile up on a full disk.
+        let path = snapshot::part_path(&self.dir, id, unique);
+        if self.env.disk().remove(&path).is_err() {
+            deleted_files::remove_in_background(&self.env, vec![path]);
+        }
     }
 
     async fn download(

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use ottla_base::error;
 
@@ -187,7 +187,7 @@ fn with_ending(name: &str, ending: &str) -> Option<(Offset, FileKind)> {
 /// Removes deleted files, incomplete indexes, and the output of an interrupted cleaning.
 async fn remove_leftovers<E: Env>(env: &E, dir: &Path, names: &[String]) -> io::Result<bool> {
     let deleted = names.iter().filter(|name| with_ending(name, ".deleted").is_some());
-    remove_deleted(env, deleted.map(|name| dir.join(name)).collect());
+    deleted_files::remove_in_background(env, deleted.map(|name| dir.join(name)).collect());
     let unfinished =
         names.iter().filter_map(|name| with_ending(name, ".cleaned")).map(|(base, _)| base).min();
     let is_unfinished_swap = |name: &String| {
@@ -210,15 +210,6 @@ async fn remove_leftovers<E: Env>(env: &E, dir: &Path, names: &[String]) -> io::
         remove_if_exists(env, &dir.join(name))?;
     }
     Ok(!swaps.is_empty() || !others.is_empty())
-}
-
-/// Removes deleted segments in the background, because they may have many GB.
-fn remove_deleted<E: Env>(env: &E, paths: Vec<PathBuf>) {
-    if paths.is_empty() {
-        return;
-    }
-    let owner = env.clone();
-    env.spawn("remove-segments", async move { deleted_files::remove(&owner, paths).await });
 }
 
 /// The swap files whose replacement must be completed.

@@ -96,6 +96,7 @@ async fn written(env: &MemoryEnv, count: usize, set: impl FnOnce(&mut Options)) 
         }
         write_snapshot(&env.erased(), &node.started.quorum, node.image()).await.unwrap();
     }
+    settle().await;
     node
 }
 
@@ -128,6 +129,24 @@ async fn too_large_a_log_is_cut_up_to_its_last_snapshot() {
 }
 
 #[tokio::test]
+async fn snapshots_a_stop_and_a_start_wait_for_no_removal() {
+    let env = memory_env();
+    let removals = env.disk().hold_removals().await;
+    let life = async {
+        let node = written(&env, 4, |options| options.retention_bytes = Some(1)).await;
+        check_restart(&env, node).await;
+    };
+    tokio::time::timeout(Duration::from_secs(120), life).await.expect("the quorum waits");
+    assert_eq!(snapshots(&env).len(), 5);
+    assert!(!files(&env, ".deleted").is_empty());
+
+    drop(removals);
+    settle().await;
+    assert_eq!(snapshots(&env).len(), 1);
+    assert!(files(&env, ".deleted").is_empty());
+}
+
+#[tokio::test]
 async fn snapshots_go_when_they_are_too_old_and_others_follow_them() {
     let env = memory_env();
     let hour_ms = 3_600_000;
@@ -136,6 +155,7 @@ async fn snapshots_go_when_they_are_too_old_and_others_follow_them() {
     assert_eq!(snapshots(&env).len(), 4, "they are young enough");
     env.disk().set_modified_ms(env.clock().wall_ms() - 3 * hour_ms);
     node.started.quorum.delete_old_snapshots().await.unwrap();
+    settle().await;
     let last = node.started.quorum.latest_snapshot().unwrap();
     assert_eq!(snapshots(&env), [last.to_string()]);
     check_restart(&env, node).await;
