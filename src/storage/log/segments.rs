@@ -12,19 +12,23 @@ use crate::log::LogConfig;
 use crate::log::active_segment::ActiveSegment;
 use crate::log::atomic_write::write_unsynced;
 use crate::log::checksums::{self, LogChecksums, SMALL_SEGMENT_BYTES_MAX};
+use crate::log::deleted_files;
 use crate::log::epochs::LeaderEpochs;
 use crate::log::packed::{Packer, Unpacker};
 use crate::log::read::{ActiveSegmentView, LogView, SegmentView};
 use crate::log::recovery::listing;
 use crate::log::recovery::load::{self, LoadedSegment};
 use crate::log::retention::SegmentSummary;
-use crate::log::segment::{ClosedSegment, FileKind, Measured, segment_path};
+use crate::log::segment::{ClosedSegment, FileKind, Measured, deleted_segment_path, segment_path};
 use crate::log::txn_index::TxnChecksum;
 use crate::log::unwritten_indexes::UnwrittenIndexes;
 use crate::log::write_error::is_out_of_resources;
 use crate::protocol::records::batch::BatchHeader;
 use crate::types::Offset;
 use crate::types::bound::Bound;
+
+/// A truncation unlinks a segment of up to this size itself, which is about as quick as a rename.
+const UNLINKED_BYTES_MAX: u64 = 1 << 20;
 
 /// A segment whose files are open, so that truncating them needs no more file descriptors.
 pub struct ReopenedSegment<E: Env> {
@@ -449,12 +453,33 @@ impl<E: Env> Segments<E> {
         if !goes(self.active.base()) {
             return Ok(());
         }
-        listing::remove_segment(&self.env, &self.dir, self.active.base())?;
-        let closed = Arc::make_mut(&mut self.closed);
-        while let Some(last) = closed.last().filter(|last| goes(last.base)) {
-            listing::remove_segment(&self.env, &self.dir, last.base)?;
-            closed.pop();
+
+        self.discard(self.active.base())?;
+        while let Some(last) = self.closed.last().filter(|last| goes(last.base)) {
+            self.discard(last.base)?;
+            Arc::make_mut(&mut self.closed).pop();
         }
+        Ok(())
+    }
+
+    /// Takes the files of a segment out of the log. The caller holds the lock of the partition, and
+    /// an unlink takes up to a second for each GB. So a large file is only renamed here.
+    fn discard(&self, base: Offset) -> io::Result<()> {
+        let Segments { env, dir, .. } = self;
+        let records = segment_path(dir, base, FileKind::Log);
+        if !env.disk().len(&records).is_ok_and(|bytes| bytes > UNLINKED_BYTES_MAX) {
+            return listing::remove_segment(env, dir, base);
+        }
+
+        listing::remove_index(env, dir, base)?;
+        listing::remove_if_exists(env, &segment_path(dir, base, FileKind::TxnIndex))?;
+
+        let renamed = deleted_segment_path(dir, base, FileKind::Log);
+        if env.disk().rename(&records, &renamed).is_err() {
+            // A full disk may have no room for the longer name.
+            return listing::remove_if_exists(env, &records);
+        }
+        deleted_files::remove_in_background(env, vec![renamed]);
         Ok(())
     }
 

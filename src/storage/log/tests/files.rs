@@ -501,3 +501,30 @@ fn checkpoints_write_a_large_producer_snapshot_only_after_many_more_bytes_of_rec
         assert_eq!(log.pending_checkpoint.snapshots(), [Offset(20_007)]);
     });
 }
+
+#[tokio::test]
+async fn a_truncation_leaves_large_segments_to_the_background() {
+    let env = memory();
+    let config = LogConfig { segment_bytes: 2 << 20, ..small() };
+    let (mut log, _) = open(&env, &config, unclean(Offset(0))).await.unwrap();
+    for _ in 0..3 {
+        append(&mut log, &batch(1, 1_200_000, 10));
+        sync(&mut log).await;
+    }
+    let count = |env: &MemoryEnv, ending: &str| {
+        env.disk().paths().iter().filter(|path| path.extension() == Some(ending.as_ref())).count()
+    };
+
+    let removals = env.disk().hold_removals().await;
+    log.truncate_fully_and_start_at(Offset(50), 0).unwrap();
+    sync(&mut log).await;
+    assert_eq!((count(&env, "log"), count(&env, "deleted")), (1, 3));
+
+    let crashed = env.with_disk(env.disk().copy());
+    let (reopened, _) = open(&crashed, &config, unclean(Offset(0))).await.unwrap();
+    assert_eq!((reopened.start(), reopened.end()), (Offset(50), Offset(50)));
+
+    drop(removals);
+    ottla_testkit::memory::settle().await;
+    assert_eq!((count(&env, "deleted"), count(&crashed, "deleted")), (0, 0));
+}
