@@ -32,6 +32,9 @@ use crate::storage::state::{ReplicaEvent, UndeletedLog};
 use crate::storage::{Change, Storage};
 use crate::types::{DirectoryId, TopicId, TopicIdPartition};
 
+/// How long the metadata waits for a deletion. On a full disk a deletion first frees whole logs.
+const DELETION_WAIT_MAX: Duration = Duration::from_secs(5);
+
 /// The pause after a deletion that has failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -236,10 +239,11 @@ impl Storage {
     async fn delete_logs(self: &Arc<Self>, directory: &Arc<LogDirectory>, logs: Vec<Removal>) {
         self.deletions.count(directory, &logs, 1);
         let mut deleting = Box::pin(self.clone().run_deletion(directory.clone(), logs));
-        if !directory.condition().is_blocked()
-            && directory.condition().unless_slow(&mut deleting).await.is_some()
-        {
-            return;
+        if !directory.condition().is_blocked() {
+            let waiting = directory.condition().unless_slow(&mut deleting);
+            if let Ok(Some(())) = self.env.clock().timeout(DELETION_WAIT_MAX, waiting).await {
+                return;
+            }
         }
         // The metadata does not wait for a slow disk. A stop does.
         let Ok(working) = directory.work.clone().try_read_owned() else { return deleting.await };

@@ -9,6 +9,7 @@
 //!
 //! The copy of a whole log takes each step for all its segments, and the oldest completes step 3.
 
+use crate::env::Env;
 use crate::log::patch::Fit;
 use crate::partition::recopy::PartitionRecopy;
 use crate::partition::repair::{RepairError, SegmentRepair};
@@ -38,8 +39,9 @@ impl Storage {
         let replaced = repair.swap().await?;
         drop(working);
 
-        // Readers find the new files under the old names, and the next repair may need the room.
-        replaced.remove_old().await;
+        // Readers find the new files under the old names, so the old ones need no delay. A follower
+        // may wait for the next repair, which therefore must not wait for the queue of removals.
+        self.env.spawn("remove-segments", replaced.remove_old());
         self.resume_cleaning(partition);
         Ok(())
     }

@@ -144,3 +144,36 @@ async fn a_log_that_is_gone_does_not_begin_empty_in_another_directory() {
     assert_eq!(answer.responses[0].partition_responses[0].error_code, 56, "records are missing");
     assert!(!world.env.disk().exists(Path::new("/disk/a/t-0")).unwrap());
 }
+
+#[tokio::test]
+async fn the_metadata_does_not_wait_until_a_full_disk_has_freed_a_deleted_topic() {
+    use crate::protocol::messages::delete_topics_request::DeleteTopicsRequest;
+
+    let world = World::start(&[]).await;
+    let mut peer = world.connect().await;
+    peer.create("t").await;
+    peer.call(&produce(1, -1), PRODUCE).await;
+    world.pass(70 * SECOND).await;
+
+    let disk = world.env.disk();
+    let removals = disk.hold_removals().await;
+    disk.set_fault(|path| {
+        let is_checkpoint = path.to_string_lossy().contains("offset-checkpoint");
+        is_checkpoint.then_some(std::io::ErrorKind::StorageFull)
+    });
+    let topic_names = vec![Text::new("t")];
+    let request = DeleteTopicsRequest { topic_names, timeout_ms: 60_000, ..Default::default() };
+    let frame = peer.frame(&request, 4);
+    peer.send(&frame).await;
+    let has_log = || disk.paths().iter().any(|path| path.starts_with("/disk/data/t-0"));
+
+    world.pass(2 * SECOND).await;
+    assert!(world.broker.image().topic("t").is_some(), "the deletion holds the metadata up");
+    world.pass(10 * SECOND).await;
+    assert!(world.broker.image().topic("t").is_none() && has_log());
+
+    disk.set_fault(|_| None);
+    drop(removals);
+    world.pass(20 * SECOND).await;
+    assert!(!has_log());
+}
