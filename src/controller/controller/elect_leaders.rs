@@ -176,6 +176,14 @@ fn elect(
     if is_settled {
         return Err(not_needed());
     }
+
+    // A broker that does not learn of its election refuses the writes that the leader takes now.
+    let is_stale = |id: &NodeId| context.sessions.has_stale_metadata(*id);
+    if partition.leader.is_some() && partition.replicas.first().is_some_and(is_stale) {
+        let message = "The preferred leader is behind in the metadata log.";
+        return Err(ApiError::new(ErrorCode::PreferredLeaderNotAvailable, message));
+    }
+
     let target = Target::with_isr(partition, partition.isr.clone());
     let mut record = broker_presence.topic(topic).change(index, partition, target, election);
     if record.is_none() && election == Election::Unclean {

@@ -65,6 +65,14 @@ struct Session {
     leaves_at: Option<Offset>,
     cordoned_directories: usize,
     metadata_offset: i64,
+    /// Records that no heartbeat has confirmed yet. Later ones count when these are confirmed.
+    unapplied: Option<Unapplied>,
+}
+
+#[derive(Clone, Copy)]
+struct Unapplied {
+    end: Offset,
+    written_at: Instant,
 }
 
 impl Sessions {
@@ -92,6 +100,10 @@ impl Sessions {
             session.is_fenced = broker.fenced;
             let leaves_at = session.leaves_at.unwrap_or(image.provenance.end);
             session.leaves_at = broker.in_controlled_shutdown.then_some(leaves_at);
+            let end = image.provenance.end;
+            if session.metadata_offset < end.0 - 1 {
+                session.unapplied.get_or_insert(Unapplied { end, written_at: now });
+            }
             self.brokers.insert(broker.id, session);
         }
     }
@@ -102,6 +114,7 @@ impl Sessions {
         let session = self.brokers.get_mut(&heartbeat.broker);
         if let Some(session) = session.filter(|session| session.epoch == heartbeat.epoch) {
             session.metadata_offset = heartbeat.metadata_offset;
+            session.unapplied.take_if(|records| heartbeat.metadata_offset >= records.end.0 - 1);
             session.cordoned_directories = heartbeat.cordoned_directories;
             session.report = Some(heartbeat.report.clone());
             if !session.is_fenced {
@@ -172,6 +185,14 @@ impl Sessions {
             _ if was_heard_lately => Presence::Present,
             _ => Presence::Expected,
         }
+    }
+
+    /// Whether the broker's last heartbeat lacked records that were half a session old by then.
+    pub(super) fn has_stale_metadata(&self, id: NodeId) -> bool {
+        let Some(session) = self.brokers.get(&id) else { return false };
+        let is_overdue =
+            |records: Unapplied| records.written_at.after(self.timeout / 2) <= session.heard;
+        session.unapplied.is_some_and(is_overdue)
     }
 
     pub fn was_heard_since(&self, id: NodeId, since: Instant) -> bool {
@@ -264,6 +285,7 @@ impl Session {
             leaves_at: None,
             cordoned_directories: 0,
             metadata_offset: -1,
+            unapplied: None,
         }
     }
 

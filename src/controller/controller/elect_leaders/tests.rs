@@ -54,6 +54,29 @@ fn the_preferred_leader_comes_back_when_it_is_in_sync() {
 }
 
 #[test]
+fn a_preferred_leader_with_stale_metadata_is_passed_over_until_it_catches_up() {
+    let mut controller = TestController::with_brokers(2);
+    controller.create("t", &[&[2, 1]]);
+    let stuck = controller.heartbeat_of(2);
+    controller.handle(&stuck);
+    let topic_id = controller.topic("t").id;
+    controller.apply(&[PartitionChangeRecord { topic_id, leader: 1, ..Default::default() }.into()]);
+
+    let balanced = [2, 2, 2].map(|seconds| {
+        controller.pass(seconds);
+        controller.beat(1);
+        controller.handle(&stuck);
+        controller.with_context(|context| balance(context, |_| true)).len()
+    });
+    assert_eq!(balanced, [1, 1, 0], "a short lag is normal");
+    let message = "The preferred leader is behind in the metadata log.";
+    assert_eq!(elect(&mut controller, 0, "t", 0), (80, message.into()));
+
+    controller.beat(2);
+    assert_eq!(elect(&mut controller, 0, "t", 0), (0, String::new()));
+}
+
+#[test]
 fn an_unclean_election_is_for_partitions_without_a_leader() {
     let mut controller = controller();
     assert_eq!(elect(&mut controller, 1, "t", 0).0, 84);
