@@ -185,7 +185,8 @@ fn respond(
             }
             None => {}
         }
-        if let Some((leader_id, leader_epoch)) = sender.leader_after(data.error_code, id) {
+        let code = if data.error_code == 0 { data.acknowledge_error_code } else { data.error_code };
+        if let Some((leader_id, leader_epoch)) = sender.leader_after(code, id) {
             data.current_leader = LeaderIdAndEpoch { leader_id, leader_epoch };
             leaders.insert(leader_id);
         }

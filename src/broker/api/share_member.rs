@@ -153,10 +153,15 @@ impl<'a> ShareMember<'a> {
         pause.as_millis() as i32
     }
 
-    /// The id and the epoch of the leader, if `code` sends the client there (KIP-951).
+    /// The leader and its epoch for a partition with the error `code`; `None` without an error. An
+    /// error that is not about leaders gets -1, because clients take the default of 0 for a broker.
     pub fn leader_after(&self, code: i16, (topic, index): TopicIdPartition) -> Option<(i32, i32)> {
-        let image = error::includes_current_leader(code).then(|| self.ctx.broker.image())?;
-        let known = image.partition(topic, index);
+        if code == ErrorCode::None.code() {
+            return None;
+        }
+
+        let image = self.ctx.broker.image();
+        let known = image.partition(topic, index).filter(|_| error::includes_current_leader(code));
         Some(known.map_or((-1, -1), |it| (it.leader.map_or(-1, |id| id.0), it.leader_epoch.0)))
     }
 

@@ -150,6 +150,10 @@ fn an_error_comes_at_once_and_its_repetition_after_the_wait() {
                 let response = client.call(Some(node), &request).await.unwrap();
                 assert_ne!(response.responses[0].partitions[0].error_code, 0);
                 assert_eq!(now().since(sent) >= SECOND, share_session_epoch > 0);
+
+                let leader = queue.topic.leaders[0].filter(|leader| *leader != node);
+                let hint = &response.responses[0].partitions[0].current_leader;
+                assert_eq!(hint.leader_id, leader.map_or(-1, |leader| leader.0));
             }
         }
     });
