@@ -29,6 +29,8 @@ pub struct ExpectedProducers {
     forgotten_ends: BTreeMap<ProducerId, Offset>,
     /// The latest time at which the broker forgot idle producers. They are not in its snapshots either.
     expired_at_ms: Option<i64>,
+    /// The log was copied from its leader's start, so it may have a marker without its batches.
+    has_restarted: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -45,6 +47,7 @@ impl ExpectedProducers {
     pub fn on_appended(&mut self, log: Log, batch: &Batch) -> Verdict {
         if let Some(sent) = batch.sent.filter(|_| !batch.is_control)
             && let Some(known) = self.by_id.get(&sent.producer).filter(|known| !known.forgotten)
+            && !(self.has_restarted && known.epoch == sent.epoch && known.batches.is_empty())
         {
             known.check(log, &sent, batch.base)?;
         }
@@ -159,6 +162,7 @@ impl ExpectedProducers {
 
     /// A follower began its log anew: no producer is remembered.
     pub fn on_restarted(&mut self) {
+        self.has_restarted = true;
         self.by_id.values_mut().for_each(|known| known.forgotten = true);
     }
 

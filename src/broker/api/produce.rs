@@ -353,6 +353,14 @@ impl Submission<'_> {
     }
 }
 
+fn terms(ctx: &RequestContext, acks: Acks, verification: Option<&Verification>) -> AppendTerms {
+    let guard = verification.map(|verification| verification.guard);
+    AppendTerms {
+        restarts_sequences: ctx.version >= JOINS_SINCE,
+        ..AppendTerms::client(acks, guard)
+    }
+}
+
 fn append(
     partition: Arc<Partition>,
     records: &Bytes,
@@ -360,7 +368,7 @@ fn append(
     step: &InlineStep<'_>,
     verification: Option<Verification>,
 ) -> Outcome {
-    let terms = AppendTerms::client(acks, verification.as_ref().map(|it| it.guard));
+    let terms = terms(step.ctx, acks, verification.as_ref());
     let zstd_allowed = step.ctx.version >= ZSTD_SINCE;
     let schemas = schemas::rules_of(step.ctx, &partition);
     let is_acceptable = |batch: &Batch| {
@@ -497,12 +505,8 @@ impl PendingProduce {
             }
 
             let appended = checked.map_err(ProduceError::from).and_then(|batch| {
-                let guard = deferred.verification.as_ref().map(|verification| verification.guard);
-                partition.append_validated(
-                    &batch,
-                    &deferred.validation,
-                    AppendTerms::client(acks, guard),
-                )
+                let terms = terms(ctx, acks, deferred.verification.as_ref());
+                partition.append_validated(&batch, &deferred.validation, terms)
             });
             answering.outcome = match appended {
                 Ok(appended) => Outcome::Waiting(partition.clone(), appended),

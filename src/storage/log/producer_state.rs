@@ -53,6 +53,8 @@ pub struct BatchMetadata {
 pub enum AppendOrigin {
     /// A producer sent the batch. Everything is checked.
     Client,
+    /// As `Client`, but the log cannot know the next sequence, and the leader has accepted this one.
+    UnknownClient,
     /// A coordinator of this cluster writes its own records or transaction markers.
     Coordinator,
     /// The batch is from the leader's log, or from our own log at recovery. It was checked when it was
@@ -109,6 +111,12 @@ impl ProducerStates {
     /// Whether the log has no state of the producer, and not because the state expired.
     pub fn is_new(&self, id: ProducerId) -> bool {
         !self.by_id.contains_key(&id) && !self.forgotten.may_contain(id)
+    }
+
+    /// Whether the log knows this epoch of the producer, but none of its sequences.
+    pub(crate) fn has_only_markers(&self, producer: ProducerIdAndEpoch) -> bool {
+        self.get(producer.id)
+            .is_some_and(|known| known.epoch == producer.epoch && known.last().is_none())
     }
 
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (ProducerId, &ProducerState)> {

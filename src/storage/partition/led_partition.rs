@@ -66,7 +66,8 @@ impl LedPartition {
         guard: Option<VerificationGuard>,
     ) -> Result<Offset, ProduceError> {
         let (epoch, origin) = (self.epoch, AppendOrigin::Coordinator);
-        let terms = AppendTerms { epoch, acks: Acks::All, origin, guard };
+        let terms =
+            AppendTerms { epoch, acks: Acks::All, origin, guard, restarts_sequences: false };
         let appended = match self.partition.append(batch, terms, true)? {
             AppendOutcome::Appended(appended) => appended,
             AppendOutcome::Deferred(validation) => {

@@ -41,11 +41,19 @@ pub struct AppendTerms {
     pub origin: AppendOrigin,
     /// The records may begin a transaction here.
     pub guard: Option<VerificationGuard>,
+    /// The producer takes a new epoch for each transaction, and so begins each at sequence 0.
+    pub restarts_sequences: bool,
 }
 
 impl AppendTerms {
     pub fn client(acks: Acks, guard: Option<VerificationGuard>) -> AppendTerms {
-        AppendTerms { epoch: LeaderEpoch(-1), acks, origin: AppendOrigin::Client, guard }
+        AppendTerms {
+            epoch: LeaderEpoch(-1),
+            acks,
+            origin: AppendOrigin::Client,
+            guard,
+            restarts_sequences: false,
+        }
     }
 }
 
@@ -142,14 +150,12 @@ impl Partition {
         state.check_writable(terms.acks)?;
         state.replica.check_leader(terms.epoch)?;
         state.check_transaction(batch, &terms)?;
-        if terms.origin == AppendOrigin::Client && terms.acks != Acks::None {
-            self.check_first_sequence(&mut state, batch)?;
-        }
+        let origin = self.check_first_sequence(&mut state, batch, &terms)?;
         let stamped = validation.raise_append_time(&mut state.last_append_time_ms, batch);
         let batch = stamped.as_ref().unwrap_or(batch);
         let (epoch, now_ms) = (state.replica.leader_epoch(), validation.now_ms());
         let info = self.write(&mut state, |log| {
-            let appended = log.append_as_leader(batch, epoch, terms.origin, now_ms);
+            let appended = log.append_as_leader(batch, epoch, origin, now_ms);
             appended.inspect_err(|error| self.report_refused(batch, error))
         })?;
         if info.duplicate {
@@ -172,13 +178,30 @@ impl Partition {
         matches!(checked, Ok(ProducerCheck::Duplicate(_)))
     }
 
-    fn check_first_sequence(&self, state: &mut State, batch: &Batch) -> Result<(), ProduceError> {
-        let unknown = batch.producer_id().filter(|id| state.log.producers().is_new(*id));
-        let Some(id) = unknown else { return Ok(()) };
+    /// Applies decision 0035 to a producer whose next sequence the log does not know. Returns the
+    /// origin by which the log is to check the batch.
+    fn check_first_sequence(
+        &self,
+        state: &mut State,
+        batch: &Batch,
+        terms: &AppendTerms,
+    ) -> Result<AppendOrigin, ProduceError> {
+        let can_retry = terms.origin == AppendOrigin::Client && terms.acks != Acks::None;
+        let Some(id) = batch.producer_id().filter(|_| can_retry) else { return Ok(terms.origin) };
         let producer = ProducerIdAndEpoch { id, epoch: batch.producer_epoch() };
+
+        // A log that was copied from behind deleted records may have only their marker.
+        let producers = state.log.producers();
+        let may_lack_batches = !terms.restarts_sequences
+            && state.log.start() > Offset(0)
+            && producers.has_only_markers(producer);
+        if !may_lack_batches && !producers.is_new(id) {
+            return Ok(terms.origin);
+        }
+
         let (epoch, sequence) = (state.replica.leader_epoch(), batch.base_sequence());
         match state.unknown_producers.on_batch(epoch, producer, sequence, self.env.clock().now()) {
-            true => Ok(()),
+            true => Ok(AppendOrigin::UnknownClient),
             false => Err(ProduceError::UnknownProducer { producer: id, sequence }),
         }
     }
@@ -269,3 +292,6 @@ impl State {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests;

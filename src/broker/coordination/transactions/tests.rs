@@ -350,8 +350,13 @@ impl Step {
 
     fn append(&mut self, message: Message, guard: Option<VerificationGuard>) -> Result<(), String> {
         let batch = self.batch(message);
-        let terms =
-            AppendTerms { epoch: EPOCH, acks: Acks::All, origin: AppendOrigin::Client, guard };
+        let terms = AppendTerms {
+            epoch: EPOCH,
+            acks: Acks::All,
+            origin: AppendOrigin::Client,
+            guard,
+            restarts_sequences: false,
+        };
         let checked = self.verifications.check(EPOCH, &self.producers, &batch, &terms);
         let checked = checked.is_ok().then(|| self.producers.check(&batch, AppendOrigin::Client));
         match checked {

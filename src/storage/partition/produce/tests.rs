@@ -1,0 +1,84 @@
+//! The first batch of a producer of which the log has only a marker.
+
+use std::path::Path;
+
+use ottla_os::TokioEnv;
+use ottla_testkit::memory::MemoryEnv;
+
+use super::*;
+use crate::directory::flusher::Flusher;
+use crate::env::disk::Disk;
+use crate::log::producer_state::ProducerError;
+use crate::metadata::topic::PartitionRegistration;
+use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+use crate::types::{DirectoryId, NodeId, TopicId};
+
+const PRODUCER: ProducerIdAndEpoch = ProducerIdAndEpoch { id: ProducerId(7), epoch: 0 };
+
+async fn leader_with_marker_at(start: Offset) -> Arc<Partition> {
+    let memory = MemoryEnv::new(TokioEnv::new(tokio::runtime::Handle::current()));
+    let directory = Path::new("/data");
+    memory.disk().put(&directory.join("meta.properties"), Vec::new());
+
+    let env = memory.erased();
+    let id = TopicId([1; 16]);
+    let path = directory.join("t-0");
+    memory.disk().create_dir_all(&path).unwrap();
+    let mut log =
+        Log::create_boxed(env.clone(), &path, id, Arc::default(), start, 0).await.unwrap();
+    log.flush().await.unwrap();
+    let flusher = Flusher::start(&env, directory, DirectoryId([1; 16]));
+    let node = NodeId(1);
+    let partition =
+        Partition::new(&env, ("t".into(), id, 0), node, log, start, Arc::default(), flusher);
+    partition.on_hosted(Arc::default(), Arc::default());
+
+    let registration = PartitionRegistration {
+        replicas: vec![node],
+        isr: vec![node],
+        leader: Some(node),
+        leader_epoch: LeaderEpoch(0),
+        ..PartitionRegistration::default()
+    };
+    partition.on_registration(&registration, |_| None);
+
+    let marker =
+        TxnMarker { producer: PRODUCER, aborts: false, coordinator_epoch: 0, raises_epoch: false };
+    partition.append_marker(&marker, LeaderEpoch(0)).unwrap();
+    partition
+}
+
+fn send(partition: &Arc<Partition>, base_sequence: i32, restarts_sequences: bool) -> &'static str {
+    let producer = Some(Producer { id: PRODUCER.id, epoch: PRODUCER.epoch, base_sequence });
+    let mut batch =
+        BatchBuilder::new(BatchOptions { producer, transactional: true, ..Default::default() });
+    batch.push(NewRecord { timestamp_ms: -1, ..NewRecord::default() });
+
+    let verification = partition.begin_verification(PRODUCER, base_sequence);
+    let guard = verification.as_ref().map(|verification| verification.guard);
+    let terms = AppendTerms { restarts_sequences, ..AppendTerms::client(Acks::All, guard) };
+    match partition.append(&batch.build(), terms, true) {
+        Ok(_) => "appended",
+        Err(ProduceError::UnknownProducer { .. }) => "retry",
+        Err(ProduceError::Append(AppendError::Producer(ProducerError::OutOfOrderSequence {
+            ..
+        }))) => "out of order",
+        Err(error) => panic!("{error}"),
+    }
+}
+
+#[tokio::test]
+async fn a_producer_whose_batches_were_deleted_before_the_copy_continues_after_a_retry() {
+    let partition = leader_with_marker_at(Offset(10)).await;
+    let outcomes = [10, 10, 12, 11].map(|sequence| send(&partition, sequence, false));
+    assert_eq!(outcomes, ["retry", "appended", "out of order", "appended"]);
+}
+
+#[tokio::test]
+async fn a_producer_that_cannot_have_earlier_batches_begins_at_0() {
+    for (start, restarts_sequences) in [(0, false), (10, true)] {
+        let partition = leader_with_marker_at(Offset(start)).await;
+        let outcomes = [10, 10, 0].map(|sequence| send(&partition, sequence, restarts_sequences));
+        assert_eq!(outcomes, ["out of order", "out of order", "appended"]);
+    }
+}
