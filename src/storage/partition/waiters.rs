@@ -10,8 +10,11 @@ use std::task::Waker;
 
 #[derive(Default)]
 pub struct Waiters {
-    /// In the order of their ids.
-    wakers: Vec<(WaiterId, Waker)>,
+    /// In the order of their ids. A removed waiter leaves a gap, so that no other one has to move.
+    /// A tree would take ten times the memory for the one waiter of an idle partition.
+    wakers: Vec<(WaiterId, Option<Waker>)>,
+    /// At most half of `wakers` are gaps.
+    gaps: usize,
     last_id: WaiterId,
     version: u64,
 }
@@ -22,22 +25,29 @@ pub struct WaiterId(u64);
 
 impl Waiters {
     pub fn register(&mut self, waiter: &mut WaiterId, waker: &Waker) {
-        if let Some(at) = self.position(*waiter) {
-            return self.wakers[at].1.clone_from(waker);
+        if let Some(Some(known)) = self.find(*waiter) {
+            return known.clone_from(waker);
         }
         self.last_id.0 += 1;
         *waiter = self.last_id;
-        self.wakers.push((self.last_id, waker.clone()));
+        self.wakers.push((self.last_id, Some(waker.clone())));
     }
 
     pub fn remove(&mut self, waiter: WaiterId) {
-        if let Some(at) = self.position(waiter) {
-            self.wakers.remove(at);
+        if self.find(waiter).and_then(Option::take).is_none() {
+            return;
+        }
+
+        self.gaps += 1;
+        if 2 * self.gaps > self.wakers.len() {
+            self.wakers.retain(|(_, waker)| waker.is_some());
+            self.gaps = 0;
         }
     }
 
-    fn position(&self, waiter: WaiterId) -> Option<usize> {
-        self.wakers.binary_search_by_key(&waiter, |(id, _)| *id).ok()
+    fn find(&mut self, waiter: WaiterId) -> Option<&mut Option<Waker>> {
+        let at = self.wakers.binary_search_by_key(&waiter, |(id, _)| *id).ok()?;
+        Some(&mut self.wakers[at].1)
     }
 
     pub fn shrink_to_fit(&mut self) {
@@ -52,7 +62,11 @@ impl Waiters {
     /// To be called when the partition has changed. Wakes all waiters, in the order of their registration.
     pub fn wake_all(&mut self) {
         self.version += 1;
-        std::mem::take(&mut self.wakers).into_iter().for_each(|(_, waker)| waker.wake());
+        self.gaps = 0;
+        std::mem::take(&mut self.wakers)
+            .into_iter()
+            .filter_map(|(_, waker)| waker)
+            .for_each(Waker::wake);
     }
 }
 
@@ -90,6 +104,24 @@ mod tests {
         waiters.register(&mut id, &waker);
         waiters.wake_all();
         assert_eq!(woken(&count), 2, "woken once, it may wait again");
+    }
+
+    #[test]
+    fn the_work_of_removals_grows_only_with_their_number() {
+        let mut waiters = Waiters::default();
+        let mut ids = vec![WaiterId::default(); 10_000];
+        ids.iter_mut().for_each(|id| waiters.register(id, Waker::noop()));
+
+        let mut moved = 0;
+        for &id in &ids {
+            let before = waiters.wakers.len();
+            waiters.remove(id);
+            if waiters.wakers.len() < before {
+                moved += waiters.wakers.len();
+            }
+        }
+        assert!(moved <= ids.len(), "{moved}");
+        assert!(waiters.wakers.is_empty());
     }
 
     #[test]
