@@ -156,6 +156,8 @@ struct Shared {
     memory: Arc<RequestMemory>,
     /// For the listeners of the controller: however busy clients keep a node, votes and heartbeats are read.
     controller_memory: Arc<RequestMemory>,
+    /// For the connections of other brokers, so that replication waits for no client.
+    broker_memory: Arc<RequestMemory>,
     connections: Connections,
     shutdown: Shutdown,
     /// Set if the metadata has other stores than those by which the first peers were admitted.
@@ -228,6 +230,7 @@ impl Server {
             broker,
             memory: Arc::new(RequestMemory::new(limits.queued_bytes_max)),
             controller_memory: Arc::new(RequestMemory::new(limits.queued_bytes_max)),
+            broker_memory: Arc::new(RequestMemory::new(limits.queued_bytes_max)),
             connections: Connections::default(),
             limits,
             shutdown: Shutdown::default(),

@@ -35,6 +35,7 @@ use crate::env::{Branches, Env};
 use crate::protocol::api::ApiKey;
 use crate::protocol::wire::writer::Chunk;
 use crate::queues::share_partitions::EndedBy;
+use crate::security::acl::Operation;
 use crate::types::Instant;
 use crate::types::bound::Bound;
 
@@ -78,6 +79,8 @@ pub struct Connection {
     shared: Arc<Shared>,
     client: Arc<ClientInfo>,
     memory: Arc<RequestMemory>,
+    /// The peer is another broker, and `memory` is that of brokers.
+    is_broker: bool,
     wire: Wire,
     /// Set on a listener with SASL.
     session: Option<Box<Session>>,
@@ -157,6 +160,7 @@ impl Connection {
             shared,
             client,
             memory,
+            is_broker: false,
             wire,
             session,
             read_bytes: READ_BYTES_MIN,
@@ -353,6 +357,7 @@ impl Connection {
             else {
                 return Ok(WaitsFor::Bytes(1, None));
             };
+            self.recognize_broker();
             let (purpose, bytes) = incoming.memory_needed();
             if !self.reserve_memory(purpose, bytes) {
                 return Ok(WaitsFor::Memory);
@@ -399,6 +404,25 @@ impl Connection {
             let stage = self.start(api, frame, incoming);
             let permit = self.permit.take().expect("taken when the frame was whole");
             self.in_flight.push_back(InFlight { stage, class, begun, permit });
+        }
+    }
+
+    /// Moves the connection of another broker to the memory of brokers. Anybody can send a node's
+    /// client id, so the peer also needs the right to replicate.
+    fn recognize_broker(&mut self) {
+        let holds_memory = self.permit.is_some() || !self.in_flight.is_empty();
+        if self.is_broker
+            || holds_memory
+            || self.client.listener.role == ListenerRole::Controller
+            || !self.wire.names_node()
+        {
+            return;
+        }
+
+        let access = self.shared.broker.access(self.client.principal(), self.client.peer.ip(), "");
+        if access.allows_cluster(Operation::ClusterAction) {
+            self.is_broker = true;
+            self.memory = self.shared.broker_memory.clone().as_seen_by(&self.client.spender());
         }
     }
 

@@ -14,6 +14,11 @@ use crate::security::budget::{Budget, Spender, Turn};
 /// Every peer may send a frame of this size. Few at a time may send a larger one, such as a ticket with many groups.
 pub(super) const SMALL_FRAME_BYTES_MAX: usize = 8 << 10;
 
+/// After the size, key, version, correlation id, and the length of the client id.
+const CLIENT_ID_AT: usize = 14;
+const NODE_PREFIXES: [&[u8]; 2] = [b"node-", b"broker-"];
+const HEAD_BYTES: usize = CLIENT_ID_AT + NODE_PREFIXES[1].len() + 1;
+
 /// The two halves of a connection, and the bytes that were read and not yet used.
 pub(super) struct Wire {
     pub reader: DynReader,
@@ -25,16 +30,14 @@ impl Wire {
     /// Reads the beginning of the first request, and says whether its client id is that of a node: ours, or
     /// Kafka's. The request is served all the same.
     pub async fn is_from_node(&mut self) -> bool {
-        // Size, key, version, correlation id, and the length of the client id.
-        const CLIENT_ID_AT: usize = 14;
-        const PREFIXES: [&[u8]; 2] = [b"node-", b"broker-"];
-        const HEAD_BYTES: usize = CLIENT_ID_AT + PREFIXES[1].len() + 1;
-        if self.fill(HEAD_BYTES).await.is_err() {
-            return false;
-        }
-        let mut ids =
-            PREFIXES.iter().filter_map(|it| self.buffer[CLIENT_ID_AT..].strip_prefix(*it));
-        ids.any(|id| id[0].is_ascii_digit())
+        self.fill(HEAD_BYTES).await.is_ok() && self.names_node()
+    }
+
+    /// Whether the client id of the request at the front of the buffer has arrived, and is a node's.
+    pub fn names_node(&self) -> bool {
+        let Some(client_id) = self.buffer.get(CLIENT_ID_AT..) else { return false };
+        let mut ids = NODE_PREFIXES.iter().filter_map(|prefix| client_id.strip_prefix(*prefix));
+        ids.any(|id| id.first().is_some_and(u8::is_ascii_digit))
     }
 
     /// The next frame without its length. It may be empty. The turn is for a large one, and must

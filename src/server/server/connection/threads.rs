@@ -22,6 +22,7 @@ struct Job {
     client: Arc<ClientInfo>,
     memory: Arc<RequestMemory>,
     api: i16,
+    is_broker: bool,
 }
 
 impl Connection {
@@ -36,6 +37,7 @@ impl Connection {
             client: self.client.clone(),
             memory: self.memory.clone(),
             api,
+            is_broker: self.is_broker,
         };
         if incoming.is_expensive() {
             return Box::pin(job().run_offloaded(response));
@@ -95,7 +97,7 @@ impl Job {
             ApiKey::Envelope,
         ];
         let is_sent_by_nodes = client.listener.role == ListenerRole::Controller
-            || between_brokers.map(ApiKey::code).contains(&self.api);
+            || (self.is_broker && between_brokers.map(ApiKey::code).contains(&self.api));
         is_sent_by_nodes
             && self
                 .broker

@@ -1,6 +1,7 @@
 //! Clients that hold the memory for requests must not keep others waiting for long.
 
 use super::*;
+use crate::protocol::messages::fetch_request::ForgottenTopic;
 
 const FETCH: i16 = 11;
 const BUDGET: (&str, &str) = ("queued.max.request.bytes", "65536");
@@ -10,7 +11,22 @@ fn large_fetch(max_wait_ms: i32) -> FetchRequest {
     FetchRequest { max_wait_ms, min_bytes: 1, rack_id: Text::new(&"r".repeat(5000)), ..fetch() }
 }
 
+/// Its frame takes memory while it arrives.
+fn huge_fetch() -> FetchRequest {
+    let forgotten = ForgottenTopic { partitions: vec![0; 20_000], ..ForgottenTopic::default() };
+    FetchRequest { forgotten_topics_data: vec![forgotten], ..fetch() }
+}
+
 impl Peer {
+    /// The next response, if it comes while the clock stands still.
+    pub(super) async fn try_receive(&mut self) -> Option<Bytes> {
+        tokio::select! {
+            biased;
+            response = self.receive() => Some(response),
+            () = settle() => None,
+        }
+    }
+
     async fn send_all(&mut self, requests: &[FetchRequest]) {
         let frames = requests.iter().map(|request| self.frame(request, FETCH)).collect::<Vec<_>>();
         self.send(&frames.concat()).await;
@@ -85,4 +101,30 @@ async fn a_long_poll_does_not_keep_the_connection_of_a_client_that_has_left() {
     gone.writer.shutdown().await.unwrap();
     world.pass(30 * SECOND).await;
     assert!(gone.is_closed().await && !waiting.is_closed().await);
+}
+
+/// Whether a follower's fetch is answered while clients hold all memory for large requests.
+async fn passes_clients(client_id: &str, options: &[(&str, &str)]) -> bool {
+    let world = World::start(&[&[BUDGET], options].concat()).await;
+    let mut hoarders = [world.connect().await, world.connect().await];
+    for hoarder in &mut hoarders {
+        let frame = hoarder.frame(&huge_fetch(), FETCH);
+        hoarder.send(&frame[..70_000]).await;
+        settle().await;
+    }
+
+    let request = FetchRequest { replica_id: 2, ..large_fetch(0) };
+    let frame = encode_request(&mut Writer::new(), FETCH, 0, Some(Text::new(client_id)), &request);
+    let mut follower = world.connect().await;
+    follower.send(&frame.unwrap().to_bytes()).await;
+    follower.try_receive().await.is_some()
+}
+
+#[tokio::test]
+async fn only_a_broker_that_may_replicate_gets_past_the_memory_of_clients() {
+    let acls = ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer");
+    assert!(passes_clients("node-2", &[]).await);
+    assert!(passes_clients("broker-2-fetcher-0", &[acls, ("super.users", "User:ANONYMOUS")]).await);
+    assert!(!passes_clients("node-2", &[acls, ("super.users", "User:node")]).await);
+    assert!(!passes_clients("consumer", &[]).await);
 }
