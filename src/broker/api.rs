@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use self::meter::{ConnectionThrottle, Meter};
 use crate::broker::Broker;
+use crate::broker::suspended_fetches::FetchMemory;
 use crate::client::envelope::Caller;
 use crate::config::listener::ListenerRole;
 use crate::controller::heartbeat_connections::HeartbeatGuard;
@@ -259,6 +260,8 @@ pub struct RequestContext {
     forwarded_for: Option<Arc<Caller>>,
     /// Set if the client has a quota that counts this request.
     meter: Option<Arc<Meter>>,
+    /// Set for a Fetch that has come over a connection.
+    fetch_memory: Option<Arc<dyn FetchMemory>>,
 }
 
 /// A request whose header was read.
@@ -281,6 +284,16 @@ pub enum Stage {
 
 /// Serves one frame, without its length.
 pub fn handle(broker: Arc<Broker>, client: Arc<ClientInfo>, frame: Bytes) -> Stage {
+    handle_with(broker, client, frame, None)
+}
+
+/// As `handle`. With `fetch_memory`, a Fetch can give its memory back while it waits.
+pub fn handle_with(
+    broker: Arc<Broker>,
+    client: Arc<ClientInfo>,
+    frame: Bytes,
+    fetch_memory: Option<Arc<dyn FetchMemory>>,
+) -> Stage {
     let size = frame.len();
     let frame = match RequestFrame::decode(frame) {
         Ok(frame) => frame,
@@ -294,8 +307,15 @@ pub fn handle(broker: Arc<Broker>, client: Arc<ClientInfo>, frame: Bytes) -> Sta
         return Stage::Answered(Response::Close(RequestError::OutdatedMetadata));
     }
     let (version, client_id) = (frame.version, frame.client_id.clone());
-    let ctx =
-        RequestContext { broker, client, version, client_id, forwarded_for: None, meter: None };
+    let ctx = RequestContext {
+        broker,
+        client,
+        version,
+        client_id,
+        forwarded_for: None,
+        meter: None,
+        fetch_memory,
+    };
     match ctx.broker.client_throttle().is_active() {
         true => meter::dispatch(ReceivedRequest { ctx, frame }, size),
         false => table::dispatch(ReceivedRequest { ctx, frame }),

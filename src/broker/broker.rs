@@ -11,6 +11,7 @@ use self::client_throttle::ClientThrottle;
 use self::fetch_sessions::cache::FetchSessionCache;
 use self::open_connections::OpenConnections;
 use self::recently_fenced::RecentlyFenced;
+use self::suspended_fetches::SuspendedFetches;
 use self::telemetry::Telemetry;
 use self::tls::NodeTls;
 use crate::admin::groups::lag::beginnings::Beginnings;
@@ -63,6 +64,7 @@ pub(crate) mod open_connections;
 mod recently_fenced;
 pub mod registration;
 pub mod reload;
+pub mod suspended_fetches;
 pub(crate) mod telemetry;
 pub mod tls;
 pub(crate) mod trouble;
@@ -111,6 +113,7 @@ pub struct Broker {
     meters: Arc<Meters>,
     console: console::ConsoleState,
     fetch_sessions: FetchSessionCache,
+    suspended_fetches: SuspendedFetches,
     beginnings: NodeMutex<Beginnings>,
     queues: Arc<Queues>,
     recently_fenced: Mutex<RecentlyFenced>,
@@ -205,6 +208,10 @@ impl Broker {
 
     pub(crate) fn fetch_sessions(&self) -> &FetchSessionCache {
         &self.fetch_sessions
+    }
+
+    pub(crate) fn suspended_fetches(&self) -> &SuspendedFetches {
+        &self.suspended_fetches
     }
 
     pub(crate) fn beginnings(&self) -> NodeGuard<'_, Beginnings> {

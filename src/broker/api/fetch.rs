@@ -7,15 +7,18 @@
 //!   16  the response names the leader if this broker is not it (KIP-951)
 //!
 //! The response has whole batches, beginning with the one that contains the offset; the client skips the
-//! records before it. With fewer than `min_bytes`, the request waits (`fetch/read`).
+//! records before it. With fewer than `min_bytes`, the request waits (`fetch/read`). When very many
+//! do, it is suspended instead, and runs again later (`broker/suspended_fetches`).
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use self::read::{FetchLimits, PartitionRead, read_partitions};
+use self::read::{FetchLimits, PartitionRead, ReadOutcome, read_partitions};
 use super::error;
-use super::{FileSlice, ReceivedRequest, RequestContext, Response, Stage};
+use super::{FileSlice, ReceivedRequest, RequestContext, Response, ResponseEncoder, Stage};
 use crate::api::meter;
-use crate::broker::fetch_sessions::{PartitionKey, SessionError, TopicKey};
+use crate::broker::fetch_sessions::{FetchSession, PartitionKey, SessionError, TopicKey};
+use crate::broker::suspended_fetches::UnansweredFetch;
 use crate::config::listener::ListenerRole;
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -38,39 +41,83 @@ mod read;
 const IDS_SINCE: i16 = 13;
 const CURRENT_LEADER_SINCE: i16 = 16;
 
+/// How one run of a fetch ends.
+enum Run {
+    Answered(Response),
+    /// The fetch is to be suspended. It keeps only a session that its frame cannot rebuild.
+    Unanswered(UnansweredFetch, Option<Box<FetchSession>>),
+}
+
 pub(super) fn handle(request: ReceivedRequest) -> Stage {
     Stage::Submitted(Box::pin(respond(request)))
 }
 
 async fn respond(request: ReceivedRequest) -> Response {
+    let frame = request.frame.clone();
     let (ctx, mut request, encoder) = match request.decode::<FetchRequest>() {
         Ok(decoded) => decoded,
         Err(error) => return Response::Close(error),
     };
-    let access = ctx.access(ApiKey::Fetch);
     if ctx.client.listener.role == ListenerRole::Controller {
-        if let Err(code) = access.check_cluster(Operation::ClusterAction) {
+        if let Err(code) = ctx.access(ApiKey::Fetch).check_cluster(Operation::ClusterAction) {
             let refused = FetchResponse { error_code: code.code(), ..FetchResponse::default() };
             return encoder.encode(&refused, Vec::new());
         }
         let (response, slice) = ctx.broker.quorum().fetch(request, &ctx.client.listener.name).await;
         return encoder.encode(&response, slice.map(FileSlice::from).into_iter().collect());
     }
-    let (env, meter) = (ctx.broker.env(), meter::of_fetch(&ctx, &request));
+
+    let env = ctx.broker.env();
+    let begun = env.clock().now();
+    let mut session = None;
+    let mut waited = Duration::ZERO;
+    let mut runs = 0;
+    loop {
+        let fetch;
+        (fetch, session) = match run(&ctx, request, encoder, session, waited).await {
+            Run::Answered(response) => return response,
+            Run::Unanswered(fetch, session) => (fetch, session),
+        };
+        runs += 1;
+        Box::pin(ctx.broker.suspended_fetches().suspend(env, fetch, runs)).await;
+
+        request = frame.clone().body().expect("the same frame was decoded before");
+        waited = env.clock().now().since(begun);
+    }
+}
+
+/// A resumed fetch comes with the session that it has kept, and the time that it has waited.
+async fn run(
+    ctx: &RequestContext,
+    mut request: FetchRequest,
+    encoder: ResponseEncoder,
+    kept: Option<Box<FetchSession>>,
+    waited: Duration,
+) -> Run {
+    let access = ctx.access(ApiKey::Fetch);
+    let (env, meter) = (ctx.broker.env(), meter::of_fetch(ctx, &request));
     let (by_id, now) = (ctx.version >= IDS_SINCE, env.clock().now());
     let is_admitted = meter.is_none_or(|meter| meter.admit_fetch(&mut request, now));
-    let limits = FetchLimits::of(&ctx, &request, access);
+    let limits = FetchLimits::of(ctx, &request, access);
     if let Some(follower) = limits.reader.follower.filter(|_| !limits.reader.is_unauthorized) {
         ctx.broker.cluster().on_heard(follower.replica);
     }
     let owner = ctx.broker.authorizer().is_enabled().then(|| ctx.client.principal().clone());
-    let begun = ctx.broker.fetch_sessions().begin_as(owner, request, (by_id, now));
+    let begun = match kept {
+        Some(session) => Ok(*session),
+        None => ctx.broker.fetch_sessions().begin_as(owner, request, (by_id, now)),
+    };
     let mut session = match begun {
         Ok(session) => session,
-        Err(error) => return encoder.encode(&session_error(error), Vec::new()),
+        Err(error) => return Run::Answered(encoder.encode(&session_error(error), Vec::new())),
     };
     let served = match is_admitted {
-        true => read_partitions(&ctx, &mut session, &limits).await,
+        true => match read_partitions(ctx, &mut session, &limits, waited).await {
+            ReadOutcome::Served(served) => served,
+            ReadOutcome::Unanswered(fetch) => {
+                return Run::Unanswered(fetch, session.is_incremental().then(|| Box::new(session)));
+            }
+        },
         false => Vec::new(),
     };
     let is_follower = limits.reader.follower.is_some();
@@ -80,10 +127,10 @@ async fn respond(request: ReceivedRequest) -> Response {
     let (draw, now) = (env.random_u64(), env.clock().now());
     let finished = ctx.broker.fetch_sessions().finish(session, draw, now);
     let (response, file_slices) = match finished {
-        Ok(session_id) => build_response(&ctx, session_id, served, is_follower),
+        Ok(session_id) => build_response(ctx, session_id, served, is_follower),
         Err(error) => (session_error(error), Vec::new()),
     };
-    meter::encode_fetched(env, meter, encoder, &response, file_slices)
+    Run::Answered(meter::encode_fetched(env, meter, encoder, &response, file_slices))
 }
 
 fn session_error(error: SessionError) -> FetchResponse {

@@ -158,6 +158,16 @@ impl FetchSession {
         self.request != RequestKind::WithoutSession
     }
 
+    /// Whether the session has partitions that the request does not name.
+    pub(crate) fn is_incremental(&self) -> bool {
+        matches!(self.request, RequestKind::Incremental { .. })
+    }
+
+    /// Undoes `take_active`, for a request that will run again.
+    pub(crate) fn restore_active(&mut self, places: impl Iterator<Item = Place>) {
+        self.active.extend(places);
+    }
+
     pub fn partition_count(&self) -> usize {
         self.partitions.len()
     }

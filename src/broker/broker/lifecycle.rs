@@ -13,6 +13,7 @@ use crate::broker::client_throttle::ClientThrottle;
 use crate::broker::config_warnings::{self, UnsupportedConfigWarnings};
 use crate::broker::fetch_sessions::cache::FetchSessionCache;
 use crate::broker::reload::apply_broker_config;
+use crate::broker::suspended_fetches::SuspendedFetches;
 use crate::broker::telemetry::Telemetry;
 use crate::broker::tls::NodeTls;
 use crate::broker::unconfirmed_leaders::report_unconfirmed_leaders;
@@ -137,6 +138,7 @@ impl Broker {
                 telemetry: Telemetry::default(),
                 meters,
                 fetch_sessions: FetchSessionCache::new(slots),
+                suspended_fetches: SuspendedFetches::new(),
                 beginnings: NodeMutex::default(),
                 recently_fenced: Mutex::default(),
                 open_connections: Default::default(),

@@ -200,7 +200,8 @@ options! {
     socket_request_max_bytes: i32 = "104857600" in at_least(1),
         "socket.request.max.bytes", ReadOnly;
     /// The most bytes of requests in memory. If there are more, connections are not read until others have
-    /// their responses. The controller's listeners have as much again. -1 means no limit.
+    /// their responses. Fetches have as much again. Other brokers and the controller's
+    /// listeners each have a budget of the same size. -1 means no limit.
     queued_max_request_bytes: i64 = "268435456" instead of "-1" in at_least(-1),
         "queued.max.request.bytes", ReadOnly;
     /// The most connections at the same time. Other nodes of the cluster may exceed it.

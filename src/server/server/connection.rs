@@ -17,6 +17,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWrite};
 
+use self::request_permit::RequestPermit;
 use self::slices::Slice;
 use super::Shared;
 use super::close_reason::CloseReason;
@@ -41,6 +42,7 @@ use crate::types::bound::Bound;
 
 mod mute;
 mod renewal;
+mod request_permit;
 mod slices;
 mod threads;
 
@@ -69,7 +71,7 @@ struct InFlight {
     /// The code of its API, and when it began.
     begun: (i16, Instant),
     /// Released when the response is written.
-    permit: MemoryPermit,
+    permit: RequestPermit,
 }
 
 /// Waits for the memory that the next step needs.
@@ -290,8 +292,7 @@ impl Connection {
         let bytes = if is_next { usize::MAX } else { reached.bytes.saturating_sub(before.bytes) };
         let time = now.since(before.at);
         if !self.owes_response() {
-            let waiting = self.in_flight.iter().map(|request| &request.permit);
-            let is_wanted = self.permit.iter().chain(waiting).any(MemoryPermit::has_waiters);
+            let is_wanted = self.holds(MemoryPermit::has_waiters);
             if is_wanted && (bytes as u64) < CONTENDED_BYTES_PER_SEC_MIN * time.as_secs() {
                 return Err(CloseReason::TooSlow(time));
             }
@@ -357,6 +358,11 @@ impl Connection {
             else {
                 return Ok(WaitsFor::Bytes(1, None));
             };
+            // A frame behind a long poll takes no memory yet: a suspended fetch may need it.
+            let IncomingFrame { size, class, .. } = incoming;
+            if incoming.is_whole() && !self.may_begin(class) {
+                return Ok(WaitsFor::Others(class));
+            }
             self.recognize_broker();
             let (purpose, bytes) = incoming.memory_needed();
             if !self.reserve_memory(purpose, bytes) {
@@ -364,10 +370,6 @@ impl Connection {
             }
             if !incoming.is_whole() {
                 return Ok(self.prepare_read(incoming).await);
-            }
-            let IncomingFrame { size, class, .. } = incoming;
-            if !self.may_begin(class) {
-                return Ok(WaitsFor::Others(class));
             }
             if let Some(session) = &self.session {
                 let is_handshake =
@@ -401,8 +403,9 @@ impl Connection {
             self.last_frame_size = size;
             let api = frame.first_chunk().map_or(-1, |code| i16::from_be_bytes(*code));
             let begun = (api, self.shared.env.clock().now());
-            let stage = self.start(api, frame, incoming);
             let permit = self.permit.take().expect("taken when the frame was whole");
+            let permit = RequestPermit::new(&self.memory, incoming, permit);
+            let stage = self.start(api, frame, incoming, &permit);
             self.in_flight.push_back(InFlight { stage, class, begun, permit });
         }
     }
@@ -447,9 +450,15 @@ impl Connection {
     }
 
     /// A Produce request appends here, before the next one is looked at.
-    fn start(&self, api: i16, frame: Bytes, incoming: IncomingFrame) -> Stage {
+    fn start(
+        &self,
+        api: i16,
+        frame: Bytes,
+        incoming: IncomingFrame,
+        permit: &RequestPermit,
+    ) -> Stage {
         let (broker, client) = (self.shared.broker.clone(), self.client.clone());
-        match api::handle(broker, client, frame) {
+        match api::handle_with(broker, client, frame, permit.fetch_memory()) {
             Stage::Submitted(response) => Stage::Submitted(self.schedule(api, incoming, response)),
             stage => stage,
         }
@@ -546,10 +555,15 @@ impl Connection {
         Ok(())
     }
 
+    /// Whether the next frame or a request in flight holds memory that passes `test`.
+    fn holds(&self, test: impl Fn(&MemoryPermit) -> bool) -> bool {
+        self.permit.iter().any(&test)
+            || self.in_flight.iter().any(|request| request.permit.holds(&test))
+    }
+
     fn held_memory(&self) -> HeldMemory {
-        let mut permits = self.permit.iter().chain(self.in_flight.iter().map(|it| &it.permit));
         HeldMemory {
-            for_large_request: permits.any(|permit| self.memory.is_large(permit)),
+            for_large_request: self.holds(|permit| self.memory.is_large(permit)),
             is_queued: self.pending_permit.is_some(),
             for_responses: !self.unsent_permits.is_empty(),
         }

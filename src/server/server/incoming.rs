@@ -4,6 +4,7 @@
 use super::close_reason::CloseReason;
 use super::memory::{Purpose, SMALL_BYTES_MAX};
 use crate::api::table::{Api, Class};
+use crate::protocol::api::ApiKey;
 use crate::protocol::frame::{REQUEST_BYTES_MAX, decoded_bytes_max};
 
 /// A length, and the key of an API.
@@ -21,6 +22,7 @@ pub struct IncomingFrame {
     /// The size of the previous frame of the connection.
     previous_size: usize,
     pub class: Class,
+    pub is_fetch: bool,
 }
 
 impl IncomingFrame {
@@ -48,7 +50,8 @@ impl IncomingFrame {
             return Err(CloseReason::FrameSize { size, size_max: REQUEST_BYTES_MAX });
         }
         let (size, arrived) = (size as usize, buffer.len() - 4);
-        Ok(Some(IncomingFrame { size, arrived: arrived.min(size), previous_size, class }))
+        let is_fetch = i16::from_be_bytes(key) == ApiKey::Fetch.code();
+        Ok(Some(IncomingFrame { size, arrived: arrived.min(size), previous_size, class, is_fetch }))
     }
 
     pub fn is_whole(&self) -> bool {
@@ -71,6 +74,7 @@ impl IncomingFrame {
             if self.class == Class::Append { 0 } else { decoded_bytes_max(self.size) };
         match self.size + decoded_bytes {
             bytes if bytes > SMALL_BYTES_MAX => (large, bytes),
+            bytes if self.is_fetch => (Purpose::Fetch, bytes),
             bytes if self.class.is_long_poll() => (Purpose::LongPoll, bytes),
             bytes => (Purpose::Small, bytes),
         }

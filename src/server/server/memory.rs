@@ -21,7 +21,11 @@ pub const SMALL_BYTES_MAX: usize = 64 << 10;
 pub enum Purpose {
     /// Small requests that are worked on at once.
     Small,
-    /// Requests that wait as long as their clients wish.
+    /// Small Fetch requests. Those that wait keep at most half of this pool.
+    Fetch,
+    /// Fetch requests that wait without being decoded.
+    Suspended,
+    /// Other requests that wait as long as their clients wish.
     LongPoll,
     /// Requests that need more, also while they arrive.
     Large,
@@ -31,6 +35,8 @@ pub enum Purpose {
 
 pub struct RequestMemory {
     small: MemoryPool,
+    fetch: MemoryPool,
+    suspended: MemoryPool,
     long_poll: MemoryPool,
     large: MemoryPool,
     /// Responses that their clients have not read yet.
@@ -55,6 +61,7 @@ struct MemoryPool {
 #[derive(Clone)]
 struct Units {
     free: Arc<Semaphore>,
+    total: usize,
     waiting: Arc<AtomicUsize>,
 }
 
@@ -82,6 +89,9 @@ impl RequestMemory {
             long_poll: part(1),
             large: part(3),
             response: part(2),
+            // Fetches have as much again.
+            fetch: part(2),
+            suspended: part(6),
             overdraft: Arc::new(Semaphore::new(1)),
             records_overdraft: Arc::new(Semaphore::new(1)),
             users: Shares::default(),
@@ -96,6 +106,8 @@ impl RequestMemory {
         }
         self.users.get(spender, || RequestMemory {
             small: self.small.with_share(),
+            fetch: self.fetch.with_share(),
+            suspended: self.suspended.with_share(),
             long_poll: self.long_poll.with_share(),
             large: self.large.with_share(),
             response: self.response.with_share(),
@@ -108,6 +120,8 @@ impl RequestMemory {
     fn pool(&self, purpose: Purpose) -> &MemoryPool {
         match purpose {
             Purpose::Small => &self.small,
+            Purpose::Fetch => &self.fetch,
+            Purpose::Suspended => &self.suspended,
             Purpose::LongPoll => &self.long_poll,
             Purpose::Large | Purpose::Records => &self.large,
         }
@@ -159,6 +173,12 @@ impl RequestMemory {
     /// before it is in memory.
     pub async fn wait_for_response_room(&self) {
         drop(self.response.take(1).await);
+    }
+
+    /// Whether more than half of the pool of `permit` is in use, or of the user's share of it.
+    pub fn is_scarce(&self, purpose: Purpose, permit: &MemoryPermit) -> bool {
+        let is_half_used = |units: &Units| 2 * units.free.available_permits() < units.total;
+        permit.overdraft.is_some() || self.pool(purpose).levels().any(is_half_used)
     }
 
     /// How many large requests wait for memory.
@@ -225,7 +245,7 @@ impl MemoryPool {
 
 impl Units {
     fn new(count: usize) -> Units {
-        Units { free: Arc::new(Semaphore::new(count)), waiting: Arc::default() }
+        Units { free: Arc::new(Semaphore::new(count)), total: count, waiting: Arc::default() }
     }
 
     fn try_take(&self, count: u32) -> Option<Held> {

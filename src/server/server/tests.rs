@@ -461,6 +461,7 @@ mod compaction;
 mod log_dirs;
 mod memory;
 mod private_protocols;
+mod suspended_fetches;
 
 #[test]
 fn a_stop_waits_longer_for_the_hand_over_of_many_partitions_by_at_most_the_time_for_clients() {

@@ -31,14 +31,7 @@ struct PartitionWaker {
 impl PartitionWatch {
     /// Reports `key` when the partition has changed since a read that found `version`.
     pub fn add(&self, key: u64, partition: &Arc<Partition>, version: u64) -> Watched {
-        let waker = self.waker(key);
-        let mut waiter = WaiterId::default();
-        let changed =
-            partition.poll_changed(version, &mut waiter, &mut Context::from_waker(&waker));
-        if changed.is_ready() {
-            waker.wake();
-        }
-        Watched { partition: Arc::downgrade(partition), waiter }
+        Watched::new(partition, version, &self.waker(key))
     }
 
     /// Reports `key` when it is woken.
@@ -61,6 +54,16 @@ impl PartitionWatch {
         Poll::Pending
     }
 
+    /// As `poll`, but leaves the keys for `take`.
+    pub fn poll_any(&self, cx: &mut Context<'_>) -> Poll<()> {
+        let mut changes = self.lock();
+        if !changes.keys.is_empty() {
+            return Poll::Ready(());
+        }
+        changes.task = Some(cx.waker().clone());
+        Poll::Pending
+    }
+
     /// Lets go of the task that has polled. Changes are still collected.
     pub fn stop_polling(&self) {
         self.lock().task = None;
@@ -68,6 +71,18 @@ impl PartitionWatch {
 
     fn lock(&self) -> MutexGuard<'_, Changes> {
         self.0.lock().expect("nobody panics while holding it")
+    }
+}
+
+impl Watched {
+    /// Wakes `waker` when the partition has changed since a read that found `version`.
+    pub fn new(partition: &Arc<Partition>, version: u64, waker: &Waker) -> Watched {
+        let mut waiter = WaiterId::default();
+        if partition.poll_changed(version, &mut waiter, &mut Context::from_waker(waker)).is_ready()
+        {
+            waker.wake_by_ref();
+        }
+        Watched { partition: Arc::downgrade(partition), waiter }
     }
 }
 

@@ -21,6 +21,7 @@ use crate::api::RequestContext;
 use crate::broker::fetch_sessions::{
     FetchSession, PartitionKey, PartitionOutcome, Place, Reader, RequestedPartition, TopicKey,
 };
+use crate::broker::suspended_fetches::{FetchMemory, UnansweredFetch};
 use crate::config::listener::ListenerRole;
 use crate::config::value::ReplicaSelector;
 use crate::env::Env;
@@ -333,12 +334,20 @@ struct ActivePartition {
     changed_at: Option<Instant>,
 }
 
-/// Returns the partitions of the response, in its order.
+pub enum ReadOutcome {
+    /// The partitions of the response, in its order.
+    Served(Vec<(PartitionKey, PartitionRead)>),
+    /// The fetch has to wait, and must not keep its memory meanwhile.
+    Unanswered(UnansweredFetch),
+}
+
+/// `waited` is the part of the wait time that the fetch has spent suspended.
 pub async fn read_partitions(
     ctx: &RequestContext,
     session: &mut FetchSession,
     limits: &FetchLimits,
-) -> Vec<(PartitionKey, PartitionRead)> {
+    waited: Duration,
+) -> ReadOutcome {
     let image = ctx.broker.image();
     let mut topics = TopicCheck::new(&limits.access, &limits.reader);
     let active = session.take_active(&limits.reader).into_iter().map(|place| {
@@ -365,7 +374,15 @@ pub async fn read_partitions(
             ctx.broker.settings().config.remote_fetch_max_wait_ms as u64,
         ));
     }
+    let wait_max = wait_max.saturating_sub(waited);
     if !reading.can_respond() && !wait_max.is_zero() {
+        if let Some(memory) = &ctx.fetch_memory
+            && limits.reader.follower.is_none()
+            && memory.is_scarce()
+        {
+            let deadline = ctx.broker.env().clock().now().after(wait_max);
+            return ReadOutcome::Unanswered(reading.abandon(session, memory.clone(), deadline));
+        }
         reading.wait(ctx, session, wait_max).await;
         reading.authorize_again(ctx);
     }
@@ -374,7 +391,7 @@ pub async fn read_partitions(
         let is_news = !session.goes_on() || active.store(session, &limits.reader);
         is_news.then_some((active.target.key, active.served))
     });
-    answered.collect()
+    ReadOutcome::Served(answered.collect())
 }
 
 impl ActivePartition {
@@ -489,6 +506,29 @@ impl<'a> FetchRead<'a> {
             }
         }
         session.watch.stop_polling();
+    }
+
+    /// Drops the results, and keeps what a suspended fetch needs.
+    fn abandon(
+        self,
+        session: &mut FetchSession,
+        memory: Arc<dyn FetchMemory>,
+        deadline: Instant,
+    ) -> UnansweredFetch {
+        if session.is_incremental() {
+            session.restore_active(self.partitions.iter().map(|active| active.place));
+        }
+
+        let versioned = |active: ActivePartition| {
+            active.partition.map(|partition| (partition, active.served.version))
+        };
+        UnansweredFetch {
+            memory,
+            partitions: self.partitions.into_iter().filter_map(versioned).collect(),
+            watch: session.watch.clone(),
+            has_records: self.bytes > 0,
+            deadline,
+        }
     }
 
     /// The ACLs may have changed while the fetch waited.

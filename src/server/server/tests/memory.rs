@@ -53,9 +53,9 @@ async fn a_long_poll_gives_way_also_if_the_next_request_waits_behind_it() {
     let mut other = world.connect().await;
     other.create("t").await;
     let mut hoarders = [world.connect().await, world.connect().await];
-    for _ in 0..2 {
+    for request in [large_fetch(i32::MAX), huge_fetch()] {
         for hoarder in &mut hoarders {
-            hoarder.send_all(&[large_fetch(i32::MAX)]).await;
+            hoarder.send_all(std::slice::from_ref(&request)).await;
         }
     }
     assert!(other.seconds_to_fetch(&world).await >= 5);
@@ -72,7 +72,7 @@ async fn a_request_behind_records_that_are_not_read_gives_way() {
     let mut hoarders = [world.connect().await, world.connect().await];
     for hoarder in &mut hoarders {
         let waiting = FetchRequest { max_wait_ms: 1000, min_bytes: i32::MAX, ..fetch() };
-        hoarder.send_all(&[waiting, large_fetch(0)]).await;
+        hoarder.send_all(&[waiting, huge_fetch()]).await;
     }
     assert!((1..5).contains(&other.seconds_to_fetch(&world).await));
 }

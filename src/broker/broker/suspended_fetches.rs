@@ -1,0 +1,137 @@
+//! How the fetch of a consumer waits when there are too many to keep them all decoded.
+//!
+//! A decoded fetch takes some 600 bytes for each partition. A suspended one keeps its frame and
+//! one waker at each partition, and runs again from its start when a partition changes or its time
+//! is over. It is never answered early, because its client would ask again at once.
+//!
+//! Thousands of these fetches may become ready together. They resume in turns, so that they do not
+//! fill the runtime's queue ahead of producers, followers and the quorum.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::{Arc, Once};
+use std::time::Duration;
+
+use ottla_base::warn;
+use tokio::sync::Semaphore;
+
+use crate::broker::fetch_sessions::Place;
+use crate::env::Env;
+use crate::env::clock::Clock;
+use crate::env::erased::DynEnv;
+use crate::partition::Partition;
+use crate::partition::watch::{PartitionWatch, Watched};
+use crate::types::Instant;
+
+/// A `Watched`, its entry among the partition's waiters, and the gap that the entry may leave.
+const WATCH_BYTES: usize = 64;
+/// The key of all wakers of a suspended fetch. No partition of a session has this place.
+const NO_PLACE: Place = Place::MAX;
+/// A fetch that has no memory even for its wakers reads its partitions this often.
+const UNWATCHED_INTERVAL: Duration = Duration::from_millis(500);
+
+/// One record may wake a fetch for its append, its fsync and its commit. A fetch that has run more
+/// often waits for `min_bytes`, and pauses, or each append would have it read all its partitions.
+const PROMPT_RUNS_MAX: u32 = 3;
+const RERUN_PAUSE: Duration = Duration::from_millis(50);
+
+/// A fetch of fewer partitions costs no more than any small request, and needs no turn.
+const TURN_PARTITIONS_MIN: usize = 10;
+/// How many fetches resume in one round of the runtime: with news, and without.
+const CHANGED_TURNS: usize = 4;
+const EMPTY_TURNS: usize = 1;
+/// The longest wait for a turn. Clients give up after 30 s.
+const TURN_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// The memory that a connection has reserved for one fetch.
+pub trait FetchMemory: Send + Sync {
+    /// Whether other requests could lack memory if this one kept its own while it waits.
+    fn is_scarce(&self) -> bool;
+
+    /// Gives the memory back, and reserves the frame and `bytes` among the suspended fetches. Returns
+    /// whether there was room.
+    fn suspend(&self, bytes: usize) -> bool;
+
+    /// Returns when the fetch has the memory to run again.
+    fn resume(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>>;
+}
+
+/// A fetch that has found too little for a response.
+pub(crate) struct UnansweredFetch {
+    pub memory: Arc<dyn FetchMemory>,
+    /// The partitions that it has read, each with the version that it has found.
+    pub partitions: Vec<(Arc<Partition>, u64)>,
+    /// The watch of its session, which also reports the idle partitions.
+    pub watch: PartitionWatch,
+    pub has_records: bool,
+    pub deadline: Instant,
+}
+
+pub(crate) struct SuspendedFetches {
+    changed_turns: Semaphore,
+    empty_turns: Semaphore,
+    warning: Once,
+}
+
+impl SuspendedFetches {
+    pub fn new() -> SuspendedFetches {
+        SuspendedFetches {
+            changed_turns: Semaphore::new(CHANGED_TURNS),
+            empty_turns: Semaphore::new(EMPTY_TURNS),
+            warning: Once::new(),
+        }
+    }
+
+    /// Returns when the fetch is to run again. It has run `runs` times so far.
+    pub async fn suspend(&self, env: &DynEnv, fetch: UnansweredFetch, runs: u32) {
+        let UnansweredFetch { memory, partitions, watch, has_records, mut deadline } = fetch;
+        let clock = env.clock();
+        let needs_turn = partitions.len() >= TURN_PARTITIONS_MIN;
+
+        let mut watched = Vec::new();
+        if memory.suspend(partitions.len() * WATCH_BYTES) {
+            let waker = watch.waker(NO_PLACE);
+            watched.extend(
+                partitions
+                    .iter()
+                    .map(|(partition, version)| Watched::new(partition, *version, &waker)),
+            );
+        } else {
+            deadline = deadline.min(clock.now().after(UNWATCHED_INTERVAL));
+            self.warning.call_once(|| {
+                warn!("too many fetches wait, so some get their records late; raise queued.max.request.bytes");
+            });
+        }
+        drop(partitions);
+
+        if runs > PROMPT_RUNS_MAX {
+            clock.sleep_until(deadline.min(clock.now().after(RERUN_PAUSE))).await;
+        }
+
+        // A change also ends the wait for the turn of an empty response.
+        let expiry = async {
+            clock.sleep_until(deadline).await;
+            if needs_turn && !has_records {
+                wait_for_turn(env, &self.empty_turns).await;
+            }
+        };
+        let may_have_records = tokio::select! {
+            biased;
+            () = poll_fn(|cx| watch.poll_any(cx)) => true,
+            () = expiry => has_records,
+        };
+        watch.stop_polling();
+        if needs_turn && may_have_records {
+            wait_for_turn(env, &self.changed_turns).await;
+        }
+
+        drop(watched);
+        memory.resume().await;
+    }
+}
+
+/// A turn only lets the other tasks run first. So none is held while a fetch waits for a disk.
+async fn wait_for_turn(env: &DynEnv, turns: &Semaphore) {
+    let _turn = env.clock().timeout(TURN_WAIT_MAX, turns.acquire()).await;
+    env.yield_now().await;
+}
