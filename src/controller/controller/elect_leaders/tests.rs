@@ -60,7 +60,9 @@ fn a_preferred_leader_with_stale_metadata_is_passed_over_until_it_catches_up() {
     let stuck = controller.heartbeat_of(2);
     controller.handle(&stuck);
     let topic_id = controller.topic("t").id;
-    controller.apply(&[PartitionChangeRecord { topic_id, leader: 1, ..Default::default() }.into()]);
+    let moved =
+        PartitionChangeRecord { topic_id, partition_id: 0, leader: 1, ..Default::default() };
+    controller.apply(&[moved.into()]);
 
     let balanced = [2, 2, 2].map(|seconds| {
         controller.pass(seconds);
