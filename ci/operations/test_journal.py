@@ -107,5 +107,8 @@ def test_without_syncfs_neither_a_replay_nor_the_journal_uses_up_the_descriptors
         wait_until(lambda: write(node, [0]))
         for first in [*partitions[::10]] * 3:
             assert write(node, partitions[first : first + 10])
+
+        node.stop()
+        assert (node.data / ".kafka_cleanshutdown").exists()
     finally:
         node.discard()

@@ -56,6 +56,8 @@ pub struct LogDirectory {
     /// of earlier releases may be further.
     has_synced_high_watermarks: bool,
     written: NodeMutex<Written>,
+    /// So many logs may each keep the descriptor of an unsynced file.
+    pub(crate) unsynced_logs_max: usize,
     /// Held while the offsets of logs are collected, so that older ones cannot replace newer ones.
     gathering: Mutex<()>,
     /// Held while a checkpoint is written, so that older offsets cannot replace newer ones.
@@ -131,6 +133,7 @@ impl LogDirectory {
         opened.has_synced_high_watermarks = !foreign.contains(&OffsetCheckpoint::Replication);
         // Otherwise the files of an idle directory would never get their checksums.
         opened.written().unwritten = foreign;
+        opened.unsynced_logs_max = journal::unsynced_logs_max(&opened.files);
         Ok(opened)
     }
 
@@ -163,6 +166,7 @@ impl LogDirectory {
             metadata_offset,
             has_synced_high_watermarks: false,
             written,
+            unsynced_logs_max: usize::MAX,
             work: Arc::default(),
             gathering: Mutex::default(),
             writing,

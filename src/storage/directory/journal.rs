@@ -57,7 +57,7 @@ pub(super) fn first_generation(env: &DynEnv) -> u64 {
 
 /// Without syncfs, only its own descriptor learns of a failed write, so an unsynced segment cannot
 /// give that up.
-fn unsynced_logs_max(files: &DirectoryFiles) -> usize {
+pub(super) fn unsynced_logs_max(files: &DirectoryFiles) -> usize {
     if files.disk().has_syncfs(files.path()) {
         return usize::MAX;
     }

@@ -126,6 +126,9 @@ impl Storage {
             Some(_) => logs.len().max(1),
             None => self.env.fit(Bound::LogsPerCheckpoint, logs.len().max(1)),
         };
+        // A checkpoint has several unsynced files for each log.
+        let together_max = together_max.min(directory.unsynced_logs_max.div_ceil(2));
+
         for some in logs.chunks(together_max) {
             if room.is_none() && self.is_stopping() {
                 break;

@@ -17,7 +17,6 @@ use std::sync::Arc;
 use ottla_base::warn;
 
 use super::replay::replay;
-use super::unsynced_logs_max;
 use crate::directory::LogDirectory;
 use crate::directory::error::DirectoryError;
 use crate::directory::meta_properties::Access;
@@ -39,7 +38,7 @@ pub async fn lock_all(
         }
 
         let logs_max = match may_journal && directory.files.access() == Access::Locked {
-            true => unsynced_logs_max(&directory.files).div_ceil(directories.len()),
+            true => directory.unsynced_logs_max.div_ceil(directories.len()),
             false => 0,
         };
         directory.flusher.limit_journal(logs_max);

@@ -19,7 +19,7 @@ use super::frame::{Append, BLOCK_BYTES, Entry, UncheckedFrame};
 use super::scan::{Outline, Position, Scan, Span};
 use super::segment_replay::read_readable;
 use super::target::{SegmentId, Target};
-use super::{MARKER, file_path, generations, parse_marker, unreadable, unsynced_logs_max};
+use super::{MARKER, file_path, generations, parse_marker, unreadable};
 use crate::directory::LogDirectory;
 use crate::directory::batch_sync::sync_batch;
 use crate::directory::error::{DirectoryError, io_error};
@@ -60,7 +60,7 @@ pub async fn replay(directory: &LogDirectory, copies: Copies) -> Result<(), Dire
     for (&log, journaled) in &outline.logs {
         segments.extend(journaled.segments.iter().map(|&base| SegmentId { log, base }));
     }
-    for group in segments.chunks(unsynced_logs_max(files)) {
+    for group in segments.chunks(directory.unsynced_logs_max) {
         write_segments(directory, marker, &outline, group).await?;
     }
 
