@@ -12,6 +12,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::principal::Principal;
+use crate::config::listener::ListenerRole;
 use crate::types::{Instant, TopicId};
 
 /// Messages of a login above 8 KiB.
@@ -144,6 +145,8 @@ pub struct Threads {
     pub requests: Budget,
     pub logins: Budget,
     pub nodes: Budget,
+    broker_handshakes: Budget,
+    controller_handshakes: Budget,
     /// Until when. A node has time for few long steps, so this stays small.
     demoted: Mutex<BTreeMap<Spender, Instant>>,
     /// The latest of these times in nanoseconds, which spares most requests the lock.
@@ -253,11 +256,23 @@ impl Threads {
             requests: budget(),
             logins: budget(),
             nodes: budget(),
+            broker_handshakes: budget(),
+            controller_handshakes: budget(),
             demoted: Mutex::default(),
             demoted_until: AtomicU64::new(0),
             cores: cores.max(1),
             pauses: Shares::default(),
             busy: Mutex::default(),
+        }
+    }
+
+    /// The budget for the TLS handshakes of a listener. Clients that retry a wrong password can keep
+    /// theirs full, and a node that waited behind them would miss its heartbeats.
+    pub fn handshakes(&self, role: ListenerRole) -> &Budget {
+        match role {
+            ListenerRole::Client => &self.logins,
+            ListenerRole::InterBroker => &self.broker_handshakes,
+            ListenerRole::Controller => &self.controller_handshakes,
         }
     }
 
@@ -327,6 +342,18 @@ mod tests {
 
         drop(running);
         assert_eq!(poll(), [false, false, true]);
+    }
+
+    #[test]
+    fn a_handshake_waits_for_none_on_another_kind_of_listener() {
+        let threads = Threads::new(1);
+        let neighbours = Spender::at([10, 0, 0, 1].into());
+        let take = |role| threads.handshakes(role).try_take(&neighbours);
+        let roles = [ListenerRole::Client, ListenerRole::InterBroker, ListenerRole::Controller];
+
+        let turns = roles.map(take);
+        assert!(turns.iter().all(Option::is_some));
+        assert!(roles.map(take).iter().all(Option::is_none));
     }
 
     #[test]

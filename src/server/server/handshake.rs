@@ -93,7 +93,7 @@ async fn encrypt(
 
     // Anybody can ask for its signatures, again and again.
     let spender = Spender::at(host);
-    let turn = || shared.broker.threads().logins.take(&spender);
+    let turn = || shared.broker.threads().handshakes(listener.role).take(&spender);
     let handshake = Box::pin(async move { conn.accept_tls(&server).await });
     match poll_offloaded(&shared.env, turn, handshake).await {
         Ok((conn, Some(certificate))) if names_user => {
