@@ -81,13 +81,14 @@ def wait_until_all_advance(writers):
         time.sleep(0.01)
 
 
-def read_all(broker, topic, partition):
+def read_all(broker, topic, partition, **config):
     consumer = Consumer(
         {
             "bootstrap.servers": broker.address,
             "group.id": "unused",
             "enable.auto.commit": False,
             "enable.partition.eof": True,
+            **config,
         }
     )
     consumer.assign([TopicPartition(topic, partition, 0)])
@@ -102,10 +103,10 @@ def read_all(broker, topic, partition):
         records[message.offset()] = message.value()
 
 
-def check(broker, topic, writers):
+def check(broker, topic, writers, **config):
     """What was acknowledged is where it was acknowledged, and everything that was sent is there once, in order."""
     for partition in {writer.partition for writer in writers}:
-        records = read_all(broker, topic, partition)
+        records = read_all(broker, topic, partition, **config)
         numbers = defaultdict(list)
         for offset in sorted(records):
             name, number = records[offset].split()

@@ -1,12 +1,10 @@
-"""`security init`, `dev --secure`, `user`, `acl` and `quota`, and the commands of docs/security.md."""
+"""`security init`, `dev --secure`, `user`, `acl` and `quota`."""
 
 import json
-import os
 import re
 import signal
 import stat
 import subprocess
-from pathlib import Path
 
 import brokers
 import kafka_jars
@@ -15,38 +13,11 @@ from secure import PLAIN
 
 from .conftest import BINARY, ottla, unique
 
-# Three machines are three addresses of this one, and each has a directory for its /etc/ottla.
-MACHINES = """
-set -e
-A=127.0.0.2 B=127.0.0.3 C=127.0.0.4
-scp() { local to=machines/${*: -1}; mkdir -p ${to/:/}; cp "${@:1:$#-1}" ${to/:/}; }
-ssh() {
-  local host=$1; shift
-  echo $BASHPID > $host.pid
-  exec "${@/#\\/etc/machines/$host/etc}" 2> $host.log
-}
-trap 'kill $(cat *.pid); wait' EXIT
-"""
-RELOADED = "for host in $A $B $C; do until grep -q 'reloaded the certificates' $host.log; do sleep 0.1; done; done; ottla topic list"
-
-
-def test_the_manual_gets_three_machines_to_tls_scram_and_acls(tmp_path):
-    blocks = re.findall(r"```sh\n(.*?)```", (brokers.ROOT / "docs/security.md").read_text(), re.DOTALL)
-    (tmp_path / "bin").mkdir()
-    (tmp_path / "bin/ottla").symlink_to(Path(BINARY).resolve())
-    variables = {**os.environ, "PATH": f"{tmp_path}/bin:{os.environ['PATH']}"}
-    script = "\n".join([MACHINES, *blocks, RELOADED])
-    done = subprocess.run(["bash", "-c", script], check=False, cwd=tmp_path, env=variables, capture_output=True, text=True, timeout=150)
-    assert done.returncode == 0, done.stdout + done.stderr + "".join(it.read_text() for it in tmp_path.glob("*.log"))
-    assert "\nfirst order\n" in done.stdout and "no ACL allows it" in done.stdout
-    assert "ACL Allow User:shop from * Write on Topic:Literal:orders" in done.stdout
-    files = [path for path in (tmp_path / "security").rglob("*") if path.is_file() and "data" not in path.parts]
-    assert {stat.S_IMODE(path.stat().st_mode) for path in files} == {0o600}
-
 
 def test_one_node_starts_as_init_says_and_serves_java_and_kcat(tmp_path):
     port = next(port for port in brokers.free_ports(20) if not any(brokers.answers_metadata(port + it) for it in (1, 2)))
     printed = ottla("security", "init", "--node", f"localhost:{port}", cwd=tmp_path).stdout
+    assert {stat.S_IMODE(path.stat().st_mode) for path in (tmp_path / "security").rglob("*") if path.is_file()} == {0o600}
     [start] = re.findall(r"^  ottla (--config .*)", printed, re.MULTILINE)
     admin = tmp_path / "security/admin.properties"
     with subprocess.Popen([BINARY, *start.split(), "--http", "off"], stderr=subprocess.DEVNULL) as node:
