@@ -85,6 +85,7 @@ class AlertWatch(Prometheus):
             "file_sd_configs": [{"files": [str(self.targets_file)], "refresh_interval": "1s"}],
             # The interval also limits how long a scrape of a busy node may take.
             "scrape_interval": "3s",
+            "scrape_timeout": "3s",
             "tls_config": {"ca_file": str(authority)} if authority else {},
         }
         super().__init__(directory, [], job=job)
