@@ -263,6 +263,14 @@ impl Partition {
             self.mark_changed(&mut state);
             self.report_log_start(state.log.start(), Cause::Retention);
             state.waiters.wake_all();
+
+            // A segment that waits for a flush stays open, and so keeps its space. On a full disk
+            // no append would ever request that flush.
+            if state.log.is_dirty()
+                && let Err(offline) = self.flusher.request_flush(self)
+            {
+                state.set_offline(offline);
+            }
         }
         let (segments, delay) = (removal.bases().len(), self.file_delete_delay());
         let clock = self.env.clock().clone();
