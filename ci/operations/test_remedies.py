@@ -352,9 +352,10 @@ def produce(node, topic, batch, **fields):
     ask(node, "Produce", 9, {"acks": -1, "timeout_ms": 60_000, "topic_data": data, **fields})
 
 
-def test_a_full_disk_is_trimmed(node):
+@pytest.mark.parametrize("verb", ["config set", "topic delete"])
+def test_a_full_disk_gets_room(node, verb):
     """The disk is a tmpfs that only the node sees. The node has the default intervals."""
-    node.settings = {}
+    node.settings.clear()
     node.data.mkdir()
     mount = 'mount -t tmpfs -o size=8m tmpfs "$0" && exec "$@"'
     node.launcher = ("unshare", "--map-root-user", "--mount", "sh", "-c", mount, str(node.data))
@@ -365,7 +366,7 @@ def test_a_full_disk_is_trimmed(node):
 
     trouble = reported(node, "disk_full")
     assert "large" in trouble.run("topic sizes").stdout
-    trouble.run("topic trim", "--yes", topic="large", offset="end")
+    trouble.run(verb, "--yes", topic="large", size=0)
     passes(node)
     ottla(node, "produce", "large", stdin="x" * 500_000)
 

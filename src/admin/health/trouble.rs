@@ -170,7 +170,8 @@ impl Kind {
             Kind::DiskOffline => "Repair or replace the disk, and restart the broker.",
             Kind::DiskFull => {
                 "Enlarge the disk, or free space: `ottla topic sizes` shows what takes it, and \
-                 `ottla topic trim TOPIC --before OFFSET` deletes records."
+                 `ottla config set --topic TOPIC retention.bytes=SIZE` or `ottla topic delete TOPIC` \
+                 deletes records."
             }
             Kind::DiskSlow => {
                 "Check the disk and the load of its machine. `ottla cluster drain NODE` moves the \

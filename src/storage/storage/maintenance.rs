@@ -22,6 +22,7 @@ use crate::types::retry_warning::RetryWarning;
 const CHECKPOINT_TICK: Duration = Duration::from_secs(1);
 /// The first run of retention waits until the start is over.
 const INITIAL_RETENTION_DELAY: Duration = Duration::from_secs(30);
+const FULL_DISK_RETENTION_INTERVAL: Duration = Duration::from_secs(5);
 const PRODUCER_EXPIRATION_INTERVAL: Duration = Duration::from_secs(600);
 
 impl Storage {
@@ -170,7 +171,20 @@ impl Storage {
             }
             self.checkpoint_log_starts(&directory, &[]).await;
             drop(working);
-            clock.sleep(every).await;
+            self.wait_for_retention(&directory, every).await;
+        }
+    }
+
+    /// The wait ends early on a full disk, where writes wait for the space that a trim or a lower
+    /// retention frees.
+    async fn wait_for_retention(&self, directory: &LogDirectory, interval: Duration) {
+        let clock = self.env.clock();
+        let due = clock.now().after(interval);
+        while clock.now() < due {
+            clock.sleep_until(due.min(clock.now().after(FULL_DISK_RETENTION_INTERVAL))).await;
+            if directory.condition().is_full() || !directory.flusher.reserve().is_intact() {
+                return;
+            }
         }
     }
 
