@@ -5,7 +5,6 @@ A step does not wait for the moves that it starts, so that the next steps meet t
 """
 
 import random
-import shutil
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -47,8 +46,6 @@ class Operator:
         self.clients: list[Client] = []
         # The offset before which the records of a partition were deleted on request.
         self.trimmed: dict[Partition, int] = {}
-        # For each node, the partitions that a move or its cancellation may have taken from it.
-        self.moved_away: dict[int, set[str]] = {node_id: set() for node_id in cluster.nodes}
         self.policy = "compact"
 
     def live_one_round(self) -> None:
@@ -86,21 +83,8 @@ class Operator:
         self.start(node_id)
 
     def start(self, node_id: int) -> None:
-        """Starts a node, and removes the logs that were moved away or deleted in its absence.
-
-        A start cannot tell these logs from those that damaged metadata has lost, so it renames
-        them, and the manual leaves them to the operator. Every other stray directory fails the run.
-        """
         self.say(f"start node {node_id}")
-        node = self.cluster.nodes[node_id]
-        earlier = set(node.directory.glob("*/*-stray"))
-        node.start()
-
-        for stray in set(node.directory.glob("*/*-stray")) - earlier:
-            name = stray.name.partition(".")[0]
-            if name.startswith("scratch-") or name in self.moved_away[node_id]:
-                self.say(f"remove {stray.name}, which the start has renamed")
-                shutil.rmtree(stray)
+        self.cluster.nodes[node_id].start()
 
     def reassign(self) -> None:
         for partition in self.random.sample(PARTITIONS + INTERNAL_PARTITIONS, 4):
@@ -171,9 +155,6 @@ class Operator:
 
     def move(self, partition: Partition, replicas: list[int] | None) -> None:
         """`None` cancels a move, unless that has ended already."""
-        for node_id in set(self.cluster.nodes) - set(replicas or []):
-            self.moved_away[node_id].add(str(partition))
-
         topics = [{"name": partition.topic, "partitions": [{"partition_index": partition.number, "replicas": replicas}]}]
 
         def request_move() -> None:

@@ -60,6 +60,7 @@ mod group_jobs;
 mod isolation;
 pub mod lifecycle;
 pub mod metrics;
+mod missed_removals;
 pub(crate) mod open_connections;
 mod recently_fenced;
 pub mod registration;

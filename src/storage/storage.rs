@@ -25,6 +25,7 @@ use crate::partition::isr_changes::IsrChanges;
 use crate::partition::replica::confirmation::LastStop;
 use crate::storage::delete::Deletions;
 use crate::storage::ended_epochs::EndedEpochs;
+use crate::storage::quarantine::StrayLog;
 use crate::storage::replicas::Replicas;
 use crate::storage::throttle::ReplicationThrottle;
 use crate::types::NodeId;
@@ -37,7 +38,7 @@ mod ended_epochs;
 mod health;
 pub mod maintenance;
 pub mod open;
-mod quarantine;
+pub mod quarantine;
 pub mod relocate;
 mod repair;
 pub mod replicas;
@@ -96,6 +97,8 @@ pub struct Storage {
     /// Set with a backup.
     pub cuts: Option<Arc<CutGate>>,
     deletions: Deletions,
+    /// The logs that this start has renamed to `-stray`. `None` once the start has taken them.
+    new_strays: Mutex<Option<Vec<StrayLog>>>,
     /// Held by the directory whose logs are being cleaned.
     cleaner_turn: tokio::sync::Mutex<()>,
     /// One for each directory that is being cleaned.
@@ -137,6 +140,7 @@ impl Storage {
             is_isolated: AtomicBool::new(false),
             isr_changes: Arc::default(),
             deletions: Deletions::default(),
+            new_strays: Mutex::new(Some(Vec::new())),
             cleaner_turn: tokio::sync::Mutex::default(),
             is_metadata_stalled: AtomicBool::new(false),
             has_outdated: AtomicBool::new(false),

@@ -17,7 +17,7 @@ use crate::broker::suspended_fetches::SuspendedFetches;
 use crate::broker::telemetry::Telemetry;
 use crate::broker::tls::NodeTls;
 use crate::broker::unconfirmed_leaders::report_unconfirmed_leaders;
-use crate::broker::{Broker, registration};
+use crate::broker::{Broker, missed_removals, registration};
 use crate::client::security::ClientSecurity;
 use crate::config::broker::BrokerConfig;
 use crate::config::layers::Layers;
@@ -246,6 +246,7 @@ impl Broker {
             if std::mem::take(&mut first) {
                 config_warnings::warn_at_start(&image, self.cluster.node);
                 self.storage.quarantine_stray_logs(std::mem::take(&mut places), &image).await;
+                Box::pin(missed_removals::delete_logs(&self, &image)).await;
             }
             self.storage.warn_of_unopened(&mut warning);
             self.recently_fenced().on_image(&self.image(), &image, clock.now());

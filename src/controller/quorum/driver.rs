@@ -308,6 +308,11 @@ impl Quorum {
         self.shared.flusher.take_offline(io::Error::other(why));
     }
 
+    /// The first offset that retention has left.
+    pub fn log_start(&self) -> Offset {
+        self.shared.replica().log.start()
+    }
+
     /// The next offset to be written.
     pub fn end(&self) -> Offset {
         self.shared.replica().log.end()
@@ -346,7 +351,7 @@ impl Quorum {
 
     /// Reads all batches from `from` up to `limit`. The first one may begin before `from`.
     pub async fn read(&self, from: Offset, limit: Offset) -> Result<Vec<Batch>, QuorumError> {
-        let read = self.read_batches(from, limit).await;
+        let read = self.read_batches(from, limit, usize::MAX).await;
         let (start, end) = {
             let log = &self.shared.replica().log;
             (log.start(), log.end())
@@ -358,7 +363,18 @@ impl Quorum {
         }
     }
 
-    async fn read_batches(&self, from: Offset, limit: Offset) -> Result<Vec<Batch>, QuorumError> {
+    /// As `read`, but only the first batches: as many as one fetch gets.
+    pub async fn read_some(&self, from: Offset, limit: Offset) -> Result<Vec<Batch>, QuorumError> {
+        self.read_batches(from, limit, 1).await
+    }
+
+    /// Begins no further read of the disk once it has `enough` batches.
+    async fn read_batches(
+        &self,
+        from: Offset,
+        limit: Offset,
+        enough: usize,
+    ) -> Result<Vec<Batch>, QuorumError> {
         let plan = |at| {
             let wanted = ReadRequest {
                 from: at,
@@ -371,7 +387,7 @@ impl Quorum {
         };
         let mut batches = Vec::new();
         let mut at = from;
-        while at < limit {
+        while at < limit && batches.len() < enough {
             let slice = plan(at)?.resolve().await?;
             let Some(file) = slice.file else { break };
             let (segment, _) = self.shared.replica().log.segment_of(at);

@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 
 use crate::config::topic::TopicConfig;
 use crate::directory::LogDirectory;
-use crate::directory::name::{LogState, TopicPartition};
+use crate::directory::name::TopicPartition;
 use crate::directory::startup::{LocatedLog, LocatedLogs, take_log};
 use crate::env::clock::Clock;
 use crate::env::disk::Disk;
@@ -363,7 +363,7 @@ impl Storage {
                     warn!(%why, "orphaned log renamed");
                     directory.remove_entries(name);
                     self.remove_stale_entries(directory, name, &path).await?;
-                    let renamed = directory.files.rename_log(name, LogState::Stray);
+                    let renamed = self.rename_to_stray(directory, name);
                     renamed.map_err(|error| OpenError::Io { dir: path.clone(), error })?;
                     known = CheckpointState { synced_by_owner, ..CheckpointState::default() };
                     synced_end = Offset(0);

@@ -4,24 +4,38 @@
 //! |---|---|
 //! | 1. The checkpoints lose the entries of the log | the stray again, or a replica that is out of sync |
 //! | 2. The log is renamed to `-stray` | no log |
+//! | 3. Only if the metadata log records its removal: it is renamed to `-delete` | a deleted log, which it removes |
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, MutexGuard};
+use std::time::Duration;
 
-use ottla_base::{error, warn};
+use ottla_base::{error, info, warn};
 
 use crate::directory::LogDirectory;
+use crate::directory::files::read_text;
 use crate::directory::name::{LogState, TopicPartition};
 use crate::directory::startup::LocatedLogs;
 use crate::env::disk::Disk;
 use crate::env::{Env, probe};
+use crate::log::partition_metadata::{self, PARTITION_METADATA_FILE};
 use crate::log::recovery::OpenError;
 use crate::metadata::image::MetadataImage;
 use crate::storage::Storage;
 use crate::storage::checkpoint::CheckpointOutcome;
 use crate::storage::open::LogToOpen;
 use crate::storage::state::ReplicaEvent;
+use crate::types::TopicIdPartition;
 use crate::types::cold::ColdCollect;
+
+/// A log that a start has renamed, because it is no replica of this node.
+pub struct StrayLog {
+    directory: Arc<LogDirectory>,
+    name: TopicPartition,
+    path: PathBuf,
+}
 
 impl Storage {
     /// Renames the logs that belong to no topic. Their checkpoint entries are removed first.
@@ -60,7 +74,7 @@ impl Storage {
                 warn!(path = %path.display(), "stray log not renamed: its directory is full or offline");
                 continue;
             }
-            match directory.files.rename_log(name, LogState::Stray) {
+            match self.rename_to_stray(directory, name) {
                 Ok(path) => {
                     warn!(log = %name, renamed = %path.display(), "stray log renamed");
                     renamed.insert(name);
@@ -82,6 +96,66 @@ impl Storage {
             let Some(topic) = image.topic(&name.topic) else { continue };
             self.on_undeleted(directory, topic.id, (*name).clone(), LogState::Stray);
         }
+    }
+
+    pub(super) fn rename_to_stray(
+        &self,
+        directory: &Arc<LogDirectory>,
+        name: &TopicPartition,
+    ) -> io::Result<PathBuf> {
+        let path = directory.files.rename_log(name, LogState::Stray)?;
+
+        if let Some(strays) = &mut *self.new_strays() {
+            let directory = directory.clone();
+            strays.push(StrayLog { directory, name: name.clone(), path: path.clone() });
+        }
+        Ok(path)
+    }
+
+    /// The logs that this start has renamed, without those whose topic id cannot be read. Older
+    /// strays are the operator's.
+    pub async fn take_new_strays(&self) -> Vec<(TopicIdPartition, StrayLog)> {
+        let strays = self.new_strays().take().unwrap_or_default();
+
+        let mut identified = Vec::new();
+        for stray in strays {
+            let file = stray.path.join(PARTITION_METADATA_FILE);
+            if let Ok(Some(text)) = read_text(self.env.disk(), &file).await
+                && let Some(topic) = partition_metadata::parse(&text)
+            {
+                identified.push(((topic, stray.name.partition), stray));
+            }
+        }
+        identified
+    }
+
+    /// Deletes strays whose removal from this node is recorded in the metadata log.
+    pub async fn delete_strays(&self, strays: &[StrayLog]) {
+        for directory in &self.directories {
+            let mut deleted = Vec::new();
+            for stray in strays.iter().filter(|stray| Arc::ptr_eq(&stray.directory, directory)) {
+                let path = directory.files.new_path(&stray.name, LogState::Deleted);
+                match self.env.disk().rename(&stray.path, &path) {
+                    Ok(()) => {
+                        info!(log = %stray.name,
+                            "stray log deleted: it was moved away or deleted while this node was down");
+                        deleted.push(path);
+                    }
+                    Err(error) => warn!(log = %stray.name, %error, "cannot delete a stray log"),
+                }
+            }
+
+            // Without the sync, a power cut could bring a log back with a part of its files.
+            if !deleted.is_empty() && directory.sync_names().await.is_ok() {
+                for path in deleted {
+                    directory.files.remove_log_later(path, Duration::ZERO);
+                }
+            }
+        }
+    }
+
+    fn new_strays(&self) -> MutexGuard<'_, Option<Vec<StrayLog>>> {
+        self.new_strays.lock().expect("nothing panics while it holds the strays")
     }
 
     /// Sets a damaged log aside, so that an empty one can be opened. Another broker must have all of its

@@ -22,6 +22,7 @@ mod corruption;
 mod counts;
 mod disasters;
 mod forwarding;
+mod missed_removals;
 mod old_disks;
 mod on_demand;
 mod operations;

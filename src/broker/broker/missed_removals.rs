@@ -1,0 +1,114 @@
+//! Deletes the logs that were moved away, or whose topic was deleted, while this node was down.
+//!
+//! That the image lacks a replica is no reason to delete it, because damaged metadata looks the
+//! same. So a start renames each such log to `-stray`, and then searches the metadata log for the
+//! record that has removed it. A start without strays reads nothing.
+
+use std::collections::BTreeMap;
+
+use ottla_base::warn;
+
+use crate::broker::Broker;
+use crate::env::Env;
+use crate::metadata::image::MetadataImage;
+use crate::metadata::replay::RecordProblem;
+use crate::metadata::topic::LeaderRecoveryState;
+use crate::protocol::messages::{MetadataRecord, decode_metadata_record};
+use crate::protocol::records::batch::Batch;
+use crate::types::cold::ColdCollect;
+use crate::types::{NodeId, Offset, TopicIdPartition};
+
+const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
+
+/// What the metadata log says of a stray. Each variant overrules those before it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Fate {
+    Unknown,
+    MovedAway,
+    /// The stray may have records that the partition has lost.
+    ElectedUncleanly,
+    TopicDeleted,
+}
+
+struct Search {
+    node: NodeId,
+    fates: BTreeMap<TopicIdPartition, Fate>,
+}
+
+/// To be called once, when the first `image` is applied.
+pub(super) async fn delete_logs(broker: &Broker, image: &MetadataImage) {
+    let strays = broker.storage.take_new_strays().await;
+    if strays.is_empty() {
+        return;
+    }
+
+    let fates = strays.iter().map(|(id, _)| (*id, Fate::Unknown)).cold_collect();
+    let mut search = Search { node: broker.node(), fates };
+    if let Err(error) = search.read_log(broker, image.provenance.end).await {
+        warn!(%error, "stray logs are kept, because the metadata log cannot be searched for them");
+        return;
+    }
+
+    let removed = strays.into_iter().filter(|(id, _)| search.is_removed(*id, image));
+    let removed = Vec::from_iter(removed.map(|(_, stray)| stray));
+    broker.storage.delete_strays(&removed).await;
+}
+
+impl Search {
+    async fn read_log(&mut self, broker: &Broker, end: Offset) -> Result<(), String> {
+        let quorum = broker.quorum();
+        let mut at = quorum.log_start();
+        while at < end {
+            let batches = quorum.read_some(at, end).await.map_err(|error| error.to_string())?;
+            at = batches.last().ok_or_else(|| format!("it lacks offset {at}"))?.next_offset();
+
+            for batch in batches.iter().filter(|batch| !batch.is_control()) {
+                self.on_batch(batch).map_err(|error| error.to_string())?;
+            }
+            broker.env().yield_now().await;
+        }
+        Ok(())
+    }
+
+    fn on_batch(&mut self, batch: &Batch) -> Result<(), RecordProblem> {
+        for record in batch.records(DECOMPRESSED_BYTES_MAX) {
+            let value = record?.value.ok_or(RecordProblem::NoValue)?;
+            let (record, _version) = decode_metadata_record(value)?;
+            self.on_record(&record);
+        }
+        Ok(())
+    }
+
+    fn on_record(&mut self, record: &MetadataRecord) {
+        match record {
+            MetadataRecord::RemoveTopic(removal) => {
+                let partitions = (removal.topic_id, 0)..=(removal.topic_id, i32::MAX);
+                self.fates.range_mut(partitions).for_each(|(_, fate)| *fate = Fate::TopicDeleted);
+            }
+            MetadataRecord::PartitionChange(change) => {
+                let id = (change.topic_id, change.partition_id);
+                let Some(fate) = self.fates.get_mut(&id) else { return };
+
+                if change.replicas.as_ref().is_some_and(|nodes| !nodes.contains(&self.node.0)) {
+                    *fate = Fate::MovedAway.max(*fate);
+                }
+                if change.leader_recovery_state == LeaderRecoveryState::Recovering.to_wire() {
+                    *fate = Fate::ElectedUncleanly.max(*fate);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// The image must agree, because the record may be of an aborted metadata transaction. While a
+    /// moved partition has no leader, the stray may be its last copy.
+    fn is_removed(&self, id @ (topic, index): TopicIdPartition, image: &MetadataImage) -> bool {
+        match (self.fates[&id], image.partition(topic, index)) {
+            (Fate::TopicDeleted, None) => true,
+            (Fate::MovedAway, Some(partition)) => {
+                partition.leader.is_some() && !partition.replicas.contains(&self.node)
+            }
+            _ => false,
+        }
+    }
+}
