@@ -1,5 +1,6 @@
 """Damage to one file gives the right answers, or a refusal that names the file. `cargo sim files` has all cases."""
 
+import os
 import re
 import shutil
 import struct
@@ -215,6 +216,18 @@ def test_aborted_records_stay_hidden_when_all_indexes_are_removed(node):
         file.unlink()
     node.start()
     wait_until(lambda: answers_all(node))
+
+
+def test_a_first_segment_that_is_lost_for_good_does_not_hold_up_retention(node):
+    for file in node.data.glob(f"t-0/{0:020}.*"):
+        file.unlink()
+    second = min(node.data.glob("t-0/*.log"))
+    last_month = time.time() - 30 * 86_400
+    os.utime(second, (last_month, last_month))
+
+    node.start()
+    wait_until(lambda: leaders(node, "t"))
+    wait_until(lambda: list_offset(node, -2) == int(second.stem))
 
 
 def test_flipped_bits_on_a_leader_do_not_reach_its_followers(new_cluster):

@@ -8,6 +8,7 @@ use ottla_base::error;
 
 use super::listing::{LogFiles, SegmentFiles};
 use super::{LoadedSegments, Opening};
+use crate::env::disk::Disk;
 use crate::env::{Env, FileOf};
 use crate::log::atomic_write::write_atomically;
 use crate::log::segment::{ClosedSegment, FileKind, segment_path};
@@ -42,9 +43,14 @@ impl<E: Env> Opening<'_, E> {
         let is_trimmed = start == self.known.log_start;
         let base = if is_trimmed { Offset((start.0 - BATCH_OFFSETS_MAX).max(0)) } else { start };
 
+        // The lost records were written before the next segment. A later time would keep retention
+        // from all segments if no copy is left, and an entry of zeros counts as none.
+        let next_path = segment_path(self.dir, next, FileKind::Log);
+        let written_ms = self.env.disk().modified_ms(&next_path)?.max(1);
+
         // In a compacted log, only an index that names a lost record tells the loss from a gap.
         let last = i32::try_from(next.0 - 1 - base.0).unwrap_or(i32::MAX);
-        let time_entry = [&self.now_ms.to_be_bytes()[..], &last.to_be_bytes()].concat();
+        let time_entry = [&written_ms.to_be_bytes()[..], &last.to_be_bytes()].concat();
         let contents =
             [(FileKind::TimeIndex, &time_entry[..]), (FileKind::Index, &[]), (FileKind::Log, &[])];
         for (kind, bytes) in contents {

@@ -381,6 +381,8 @@ fn the_oldest_segments_come_back_after_an_operator_has_removed_them() {
             }
         }
 
+        // Retention must not take the lost records for expired ones.
+        disk.set_modified_ms(i64::MAX);
         test.cluster.start_node(1, disk);
         wait_until("the records are back", || test.segment(1) == removed).await;
         assert!(!test.has_stray(1));
