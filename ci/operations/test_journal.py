@@ -69,6 +69,22 @@ def test_a_replay_completes_the_segments_and_unlocks_all_directories(node):
         assert not list(node.directory.glob("*/journal-*"))
 
 
+def test_the_mark_of_a_clean_stop_counts_for_nothing_in_a_locked_directory(keep, tmp_path):
+    """A snapshot is restored after `rm -r *`, which spares hidden files. The metadata has no journal."""
+    metadata = tmp_path / "metadata"
+    node = keep(brokers.Ottla(tmp_path / "node", {"metadata.log.dir": metadata})).start()
+    node.stop()
+    mark = metadata / ".kafka_cleanshutdown"
+    left_over = mark.read_bytes()
+
+    create(node.start(), 1)
+    node.kill()
+    mark.write_bytes(left_over)
+
+    node.start()
+    wait_until(lambda: write(node, [0]))
+
+
 def test_a_start_script_works_after_a_crash(node):
     node.kill()
     assert "version=1}" in storage(node, "info").stdout

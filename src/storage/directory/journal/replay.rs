@@ -24,6 +24,7 @@ use crate::directory::LogDirectory;
 use crate::directory::batch_sync::sync_batch;
 use crate::directory::error::{DirectoryError, io_error};
 use crate::directory::files::DirectoryFiles;
+use crate::directory::meta_properties::Access;
 use crate::directory::startup::Copies;
 use crate::env::Env;
 use crate::env::disk::{Disk, File, Open};
@@ -48,7 +49,7 @@ pub async fn replay(directory: &LogDirectory, copies: Copies) -> Result<(), Dire
     let (found, outline) = scan(files, &generations).await?;
 
     match decide(marker, found, copies) {
-        Action::Skip => return Ok(()),
+        Action::Skip => return remove_mark_if_locked(files).await,
         Action::Refuse(refusal) => return Err(explain(path, refusal)),
         Action::Replay(loss) => report(path, loss),
     }
@@ -67,6 +68,15 @@ pub async fn replay(directory: &LogDirectory, copies: Copies) -> Result<(), Dire
     let removed = super::remove(disk, path, &generations).await;
     removed.map_err(io_error("remove the journal of", path))?;
     info!(directory = %path.display(), segments = segments.len(), "journal replayed");
+    Ok(())
+}
+
+/// A clean stop unlocks a directory before it marks it, unless another one has failed. So a mark
+/// beside the lock may be left over, and the logs need recovery.
+async fn remove_mark_if_locked(files: &DirectoryFiles) -> Result<(), DirectoryError> {
+    if files.access() == Access::Locked {
+        files.take_clean_shutdown().await?;
+    }
     Ok(())
 }
 
