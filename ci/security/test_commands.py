@@ -33,6 +33,24 @@ def test_one_node_starts_as_init_says_and_serves_java_and_kcat(tmp_path):
     assert "but not its ca.key" in ottla("security", "init", cwd=tmp_path, code=78).stderr
 
 
+@pytest.mark.parametrize("name", ["admin.password", "cluster.id", "ca.pem"])
+def test_init_reads_its_files_as_people_save_them(tmp_path, name):
+    def init(code=0):
+        (tmp_path / "admin.properties").unlink(missing_ok=True)
+        return ottla("security", "init", "--dir", tmp_path, code=code)
+
+    init()
+    expected = (init().stdout, (tmp_path / "admin.properties").read_bytes())
+    text = (tmp_path / name).read_text()
+
+    for encoding in ("utf-8", "utf-8-sig", "utf-16"):
+        (tmp_path / name).write_text(text, encoding=encoding, newline="\r\n")
+        assert (init().stdout, (tmp_path / "admin.properties").read_bytes()) == expected
+
+    (tmp_path / name).write_text("")
+    assert f"{name} is empty" in init(code=78).stderr
+
+
 def test_dev_secure_lets_only_its_administrator_in_also_after_a_restart(tmp_path):
     admin = ["--command-config", tmp_path / "cluster/security/admin.properties"]
     for flags, record in ((["--secure"], "first"), ([], "second")):

@@ -14,6 +14,7 @@ use clap::{Args, Subcommand};
 use ottla_base::types::Uuid;
 use ottla_base::types::address::format_address;
 use ottla_config::config::authorizer::STANDARD_AUTHORIZER;
+use ottla_config::config::encoding;
 use ottla_config::config::listener::parse_address;
 use ottla_config::security::sasl::scram::{self, Hash};
 
@@ -340,13 +341,20 @@ fn create_dir(dir: &Path) -> Result<PathBuf, Failure> {
 
 /// The text of a file, which is made if it is not there.
 fn kept(path: &Path, make: impl FnOnce() -> Result<String, Failure>) -> Result<String, Failure> {
-    let text = match fs::read_to_string(path) {
+    let text = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let text = make()?;
             write(path, &text).map(|()| text)?
         }
-        read => read.map_err(failed("read", path))?,
+        read => encoding::decode(&read.map_err(failed("read", path))?)
+            .map_err(|error| Failure::Config(vec![format!("{}: {error}", path.display())]))?,
     };
+
+    // A shell leaves an empty file when the command before `>` fails.
+    if text.trim().is_empty() {
+        let line = format!("{} is empty: write its content again", path.display());
+        return Err(Failure::Config(vec![line]));
+    }
     Ok(text.trim().to_owned())
 }
 
