@@ -51,6 +51,14 @@ def test_init_reads_its_files_as_people_save_them(tmp_path, name):
     assert f"{name} is empty" in init(code=78).stderr
 
 
+def test_init_writes_a_chosen_password_by_the_rules_of_each_client(tmp_path):
+    (tmp_path / "admin.password").write_text(r'a"b\t')
+    ottla("security", "init", "--dir", tmp_path)
+
+    assert r'password="a\\"b\\\\t";' in (tmp_path / "admin.properties").read_text()
+    assert r'sasl.password=a"b\t' in (tmp_path / "admin.librdkafka.conf").read_text().splitlines()
+
+
 def test_dev_secure_lets_only_its_administrator_in_also_after_a_restart(tmp_path):
     admin = ["--command-config", tmp_path / "cluster/security/admin.properties"]
     for flags, record in ((["--secure"], "first"), ([], "second")):

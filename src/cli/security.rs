@@ -255,8 +255,9 @@ impl Setup {
     /// The texts of the administrator's client properties, by file name.
     fn admin_files(&self, bootstrap: &str) -> BTreeMap<&'static str, String> {
         let Some(password) = &self.password else { return BTreeMap::new() };
+        let escaped = password.replace('\\', "\\\\").replace('"', "\\\"");
         let login = format!(
-            "org.apache.kafka.common.security.scram.ScramLoginModule required username=\"{ADMIN}\" password=\"{password}\";"
+            "org.apache.kafka.common.security.scram.ScramLoginModule required username=\"{ADMIN}\" password=\"{escaped}\";"
         );
         let common = [
             ("bootstrap.servers", bootstrap.to_owned()),
@@ -273,9 +274,12 @@ impl Setup {
             ("sasl.password", password.clone()),
             ("ssl.ca.location", self.dir.join("ca.pem").display().to_string()),
         ];
+
+        // The files of librdkafka have no escapes.
+        let lines = common.iter().chain(&librdkafka).map(|(key, value)| format!("{key}={value}\n"));
         BTreeMap::from([
             (ADMIN_FILE, properties(&[&common[..], &java].concat())),
-            ("admin.librdkafka.conf", properties(&[&common[..], &librdkafka].concat())),
+            ("admin.librdkafka.conf", String::from_iter(lines)),
         ])
     }
 
