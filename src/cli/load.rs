@@ -80,12 +80,15 @@ pub fn load(arguments: &Arguments) -> Result<StartupConfig, Failure> {
     let mut start = settings.build(&super::machine::name(), arguments.strict_config)?;
     let image_dirs = IMAGE_DIRS.iter().filter(|(name, _)| variable(name).is_some());
     let elsewhere = data_elsewhere(&start, image_dirs.map(|(_, dir)| Path::new(dir)));
-    let passed_over = elsewhere.or_else(|| unused_volume(&start));
-    if names_log_dirs(&start) {
-        // The other image would have passed over the volume, too.
-        start.warnings.extend(passed_over);
-    } else {
-        doubts.extend(passed_over);
+    if let Some(line) = elsewhere {
+        doubts.push(line);
+    } else if let Some(volume) = unused_volume(&start) {
+        let line = unused_volume_line(&start, &volume);
+        if may_pass_over(&start, &volume) {
+            start.warnings.push(line);
+        } else {
+            doubts.push(line);
+        }
     }
     doubts.extend(data_in_own_image(&start));
     start.shutdown_grace = arguments.shutdown_grace.unwrap_or(start.shutdown_grace);
@@ -131,20 +134,32 @@ fn names_log_dirs(start: &StartupConfig) -> bool {
     settings.any(|setting| setting.origin != of_image)
 }
 
-/// A line about a volume of our image's container that would get no records.
-fn unused_volume(start: &StartupConfig) -> Option<String> {
+/// Whether a new node starts beside this unused volume, with a warning.
+fn may_pass_over(start: &StartupConfig, volume: &Path) -> bool {
+    // People mount backups and exports there, too.
+    let is_ambiguous = volume == Path::new("/data");
+
+    // With `log.dirs`, the other image would have passed over the volume as well.
+    names_log_dirs(start) || is_ambiguous
+}
+
+/// A volume of our image's container that would get no records.
+fn unused_volume(start: &StartupConfig) -> Option<PathBuf> {
     let own = PathBuf::from(variable(OWN_IMAGE_DIR)?);
     let paths = startup::paths(&start.config);
     let misses_own = paths.iter().any(|path| volumes::is_beside(&own, path));
 
-    let volume = volumes::unused(Path::new("/"), &paths).or(misses_own.then_some(own))?;
+    volumes::unused(Path::new("/"), &paths).or(misses_own.then_some(own))
+}
+
+fn unused_volume_line(start: &StartupConfig, volume: &Path) -> String {
     let volume = volume.display();
     let dirs = start.config.data_dirs().join(",");
-    Some(format!(
+    format!(
         "the volume {volume} is not used, and the records in {dirs} may be lost with the \
          container: set log.dirs (KAFKA_LOG_DIRS) to the data directory on the volume, which must \
          belong to the user 65532"
-    ))
+    )
 }
 
 /// A doubt, if the volume of our own image holds a cluster that would not be opened.
