@@ -25,6 +25,7 @@ exec unshare --root . /ottla serve --listen 127.0.0.1:0 --http off --ports-file 
     [
         ("/bitnami", [], 78),
         ("/data", [], None),
+        ("/bitnami", ["-Dzookeeper.connect=localhost:2181"], None),
     ],
 )
 def test_an_unused_volume_is_named_whether_or_not_the_node_starts(tmp_path, volume, flags, code):

@@ -138,9 +138,11 @@ fn names_log_dirs(start: &StartupConfig) -> bool {
 fn may_pass_over(start: &StartupConfig, volume: &Path) -> bool {
     // People mount backups and exports there, too.
     let is_ambiguous = volume == Path::new("/data");
+    // The compose file of a single broker with a ZooKeeper must start, and often has a volume.
+    let must_start = second_cluster::names_zookeeper(start);
 
     // With `log.dirs`, the other image would have passed over the volume as well.
-    names_log_dirs(start) || is_ambiguous
+    names_log_dirs(start) || is_ambiguous || must_start
 }
 
 /// A volume of our image's container that would get no records.

@@ -87,7 +87,7 @@ these ends the start with exit code 78. Otherwise it is a warning.
 - The file sets nothing, and `log.dirs` is not set.
 - `log.dirs` is not set, and the data directory of the image whose variables are set holds a cluster.
 - `log.dirs` is not set, and Ottla's image has a volume where other images keep their data, such as
-  `/var/lib/kafka/data` or `/bitnami/kafka`.
+  `/var/lib/kafka/data` or `/bitnami/kafka`. A single broker that names a ZooKeeper only warns of an unused volume.
 - `zookeeper.connect` is set, no controllers are named, and other brokers are plainly meant: the node's id, a
   replication factor or a minimum ISR is above 1, or a cluster id is given.
 

@@ -31,6 +31,11 @@ pub fn doubt(start: &StartupConfig) -> Option<String> {
     ))
 }
 
+/// Whether the node names a ZooKeeper, and no controllers.
+pub fn names_zookeeper(start: &StartupConfig) -> bool {
+    zookeeper(&start.config, &start.layers).is_some()
+}
+
 /// A line for the health check of a node that is the only broker of its cluster.
 pub fn warning(config: &BrokerConfig, layers: &Layers) -> Option<String> {
     if zookeeper(config, layers).is_some() {
