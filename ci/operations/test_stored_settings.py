@@ -156,3 +156,11 @@ def test_a_share_group_is_described_within_the_bounds_of_the_broker(node):
     restart_with(node, option(GROUP, "g", "share.delivery.count.limit", "20"))
 
     assert described(node, "--group", "g") == {"share.delivery.count.limit": "10"}
+
+
+def test_a_registry_under_the_key_of_another_program_is_not_ignored_in_silence(node):
+    key = "value.converter.schema.registry.url"
+    command = ["schema", "list", "-X", f"{key}=http://registry.test"]
+
+    assert f"{key} has no effect" in ottla(node, *command).stderr
+    assert key not in ottla(node, *command, "-X", "schema.registry.url=").stderr

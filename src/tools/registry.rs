@@ -39,6 +39,12 @@ impl RegistryFlags {
         }
 
         let Some((last, others)) = urls.split_last() else {
+            if let Some(key) = session.registry.prefixed_url_key() {
+                output::warn(&format!(
+                    "{key} has no effect, and the cluster's registry is used: for another one, \
+                     set {URL} or --registry"
+                ));
+            }
             return Ok(Box::new(session.admin.clone()));
         };
 

@@ -29,6 +29,14 @@ impl RegistryProperties {
         list.split(',').map(str::trim).filter(|url| !url.is_empty()).collect()
     }
 
+    /// A key by which Connect, ksqlDB or Spring name a registry, unless the plain key is given too.
+    pub fn prefixed_url_key(&self) -> Option<&str> {
+        if self.0.contains_key(URL) {
+            return None;
+        }
+        self.0.keys().map(String::as_str).find(|key| key.ends_with(URL))
+    }
+
     pub fn names(&self, url: &str) -> bool {
         let url = url.trim().trim_end_matches('/');
         self.urls().iter().any(|own| own.trim_end_matches('/') == url)
