@@ -59,6 +59,13 @@ def test_init_writes_a_chosen_password_by_the_rules_of_each_client(tmp_path):
     assert r'sasl.password=a"b\t' in (tmp_path / "admin.librdkafka.conf").read_text().splitlines()
 
 
+def test_init_says_that_more_brokers_add_no_replicas_to_a_single_node(tmp_path):
+    init = ["security", "init", "--dir", tmp_path, "--node"]
+
+    assert not ottla(*init, "a.test").stderr
+    assert "replication factor 1" in ottla(*init, "a.test,b.test,c.test").stderr
+
+
 def test_dev_secure_lets_only_its_administrator_in_also_after_a_restart(tmp_path):
     admin = ["--command-config", tmp_path / "cluster/security/admin.properties"]
     for flags, record in ((["--secure"], "first"), ([], "second")):

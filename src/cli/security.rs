@@ -152,6 +152,14 @@ pub fn run(Command::Init(init): &Command) -> Result<(), Failure> {
         ));
     }
 
+    let voters = quorum.entries.len();
+    if !starts.is_empty() && quorum.voter(1).is_some() && voters < nodes.len().min(3) {
+        output::warn(&format!(
+            "the cluster keeps its controllers and the replication factor {voters}, so one \
+             failed node can stop it. If it has never run, remove {dir} and repeat this command"
+        ));
+    }
+
     let mut report = if members.is_empty() {
         let authority = if has_authority { "its existing" } else { "a NEW" };
         format!(
