@@ -62,9 +62,12 @@ impl Storage {
         let replaced = copy.swap().await?;
         drop(working);
 
-        for segment in replaced {
-            segment.remove_old().await;
-        }
+        // The next repair, and the retention of this log, must not wait for the queue of removals.
+        self.env.spawn("remove-segments", async move {
+            for segment in replaced {
+                segment.remove_old().await;
+            }
+        });
         self.resume_cleaning(partition);
         Ok(())
     }

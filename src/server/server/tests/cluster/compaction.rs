@@ -101,9 +101,16 @@ fn a_corrupt_tombstone_that_the_peers_have_removed_heals_and_brings_no_value_bac
                 wait_for_keys(peer, &["a", "b"]).await;
             }
 
+            let removals = disk.hold_removals().await;
             disk.flip_bit(Path::new("/disk/data/table-0/00000000000000000001.log"), 70);
             disk.set_fault(|_| None);
             wait_for_keys(disk, &["a", "b"]).await;
+
+            // Compaction goes on, so the repair has ended before its old files are removed.
+            writer.put(&topic, "a", Some("1")).await;
+            writer.put(&topic, "d", Some("1")).await;
+            wait_for_keys(disk, &["b", "a", "d"]).await;
+            drop(removals);
 
             // The replica compacts again, also after a crash.
             let killed = cluster.kill(damaged);
@@ -111,7 +118,7 @@ fn a_corrupt_tombstone_that_the_peers_have_removed_heals_and_brings_no_value_bac
             cluster.wait_until_ready().await;
             writer.put(&topic, "a", Some("3")).await;
             writer.put(&topic, "c", Some("4")).await;
-            wait_for_keys(disk, &["b", "a", "c"]).await;
+            wait_for_keys(disk, &["b", "d", "a", "c"]).await;
             assert!(!disk.paths().iter().any(|path| path.to_string_lossy().contains("-stray")));
         }
     });
