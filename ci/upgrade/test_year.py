@@ -151,7 +151,7 @@ class Year:
         check_no_leftover_directories({node: [used[node].data] for node in self.nodes}, self.replicas())
 
     def set_up(self):
-        (self.site.directory / "site.properties").write_text(SITE_OPTIONS)
+        (self.site.directory / "site.properties").write_text(SITE_OPTIONS.lstrip())
         self.site.download(binaries.RELEASED)
         self.site.follow("Set up three nodes")
 
@@ -170,8 +170,13 @@ class Year:
         self.cleanup.callback(self.shop.close)
 
     def upgrade(self):
+        # Some editors save a file without its last newline.
+        edited = self.site.directory / "security/node1/server.properties"
+        edited.write_text(edited.read_text().rstrip())
+
         self.site.download(binaries.OTTLA)
         self.site.follow("Upgrade, or change an option")
+        assert SITE_OPTIONS in (self.site.machines[1].directory / "etc/ottla/server.properties").read_text()
         assert all(Path(f"/proc/{machine.pid()}/exe").samefile(binaries.OTTLA) for machine in self.machines())
 
     def grow(self):
