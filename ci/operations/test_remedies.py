@@ -392,6 +392,21 @@ def test_the_only_replica_is_put_back_or_given_up(node):
     assert records(node, "orders") == ["old"]
 
 
+def test_a_corrupt_batch_without_a_copy_costs_no_later_record(node):
+    node.settings |= {"log.scrub.interval.ms": 1000, "log.flush.offset.checkpoint.interval.ms": 1000}
+    ottla(node.start(), "topic", "create", "orders", "-c", "segment.bytes=1MiB")
+    for value in ("x" * 600_000, "same-segment", "x" * 600_000):
+        ottla(node, "produce", "orders", stdin=value)
+    with (node.data / "orders-0" / FIRST_SEGMENT).open("r+b") as file:
+        os.pwrite(file.fileno(), b"y", 1000)
+
+    trouble = reported(node, "replica_damaged")
+    next_intact = re.search(r"next_intact\D+(\d+)", node.log.read_text())[1]
+    trouble.run("topic trim", "--yes", topic="orders", n=0, offset=next_intact)
+    passes(node)
+    assert len(records(node, "orders")) == 2
+
+
 def test_a_segment_that_stops_compaction_is_put_back(node):
     ottla(node.start(), "topic", "create", "table", "-c", "segment.bytes=1MiB")
     for _ in range(3):

@@ -179,8 +179,10 @@ impl Kind {
             }
             Kind::ReplicaDamaged => {
                 "Keep the other replicas up, so that it is copied again. If there is none, stop \
-                 the broker, and put back the files that `ottla log verify DIR` names, or give up \
-                 the topic with `ottla topic delete TOPIC`."
+                 the broker, and put back the files that `ottla log verify DIR` names. Without such \
+                 files, `ottla topic trim TOPIC:N --before OFFSET` gives up the records before the \
+                 offset that the broker logs as next_intact; for a compacted topic, see \
+                 cluster-failures.md in the manual. The last resort is `ottla topic delete TOPIC`."
             }
             Kind::UnderReplicated => {
                 "Wait while replicas catch up. `ottla topic describe --under-replicated` shows \
