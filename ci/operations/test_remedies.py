@@ -241,7 +241,11 @@ def test_partitions_whose_disks_are_all_replaced_begin_again(one_controller):
         cluster.nodes[number].kill()
         shutil.rmtree(cluster.nodes[number].data)
 
-    elected = reported(cluster.start(), "offline").run("cluster elect", "--yes").stdout
+    trouble = reported(cluster, "offline")
+    trouble.says("start a successor with its id")
+    cluster.start()
+
+    elected = trouble.run("cluster elect", "--yes").stdout
     assert re.search(r"clicks +0 +- +2\n", elected)
     passes(cluster)
 

@@ -157,8 +157,9 @@ impl Kind {
             Kind::Offline => {
                 "Start a broker with a replica: `ottla topic describe --unavailable` names them. \
                  If their disks are lost, `ottla cluster elect --unclean` gives up the missing \
-                 records. For a broker that will not return, first run `ottla cluster unregister \
-                 NODE` and `ottla cluster drain NODE --no-wait`."
+                 records. For a broker that will not return, first start a successor with its id. \
+                 If the other brokers are enough for all replicas, `ottla cluster unregister NODE` \
+                 and `ottla cluster drain NODE --no-wait` will do instead."
             }
             Kind::UnderMinIsr => {
                 "Wait for the other replicas, or add one with `ottla cluster reassign TOPIC \
