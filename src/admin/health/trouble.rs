@@ -210,7 +210,8 @@ impl Kind {
             }
             Kind::CompactionFailing => {
                 "The broker's log names the cause. `ottla log verify DIR` finds damaged segments: \
-                 stop the broker, put them back, and start it."
+                 stop the broker, put them back, and start it. Without such files, cut the batch out \
+                 as cluster-failures.md in the manual shows."
             }
             Kind::InvalidSetting => {
                 "Correct it with `ottla config set`, `ottla quota delete` or `ottla acl delete`."
