@@ -25,6 +25,8 @@ TRANSIENT_ALERTS = {
     "OttlaBackupBehind",
     "OttlaConsumerLag",
 }
+# The transient alerts that must end before they fire, because writes fail meanwhile.
+OUTAGE_ALERTS = "OttlaOfflinePartitions|OttlaUnderMinIsr"
 # The alerts that tell the truth about a busy or full test machine.
 MACHINE_ALERTS = {"OttlaSlowDisk", "OttlaBusy", "OttlaDiskFillsUp"}
 
@@ -115,6 +117,7 @@ class AlertWatch(Prometheus):
         wait_until_none(unsettled, "alerts do not end", seconds)
 
         false_alerts = self.alerts("count_over_time(ALERTS[1w])", {*MACHINE_ALERTS, *TRANSIENT_ALERTS, *expected})
+        false_alerts += self.alerts(f'count_over_time(ALERTS{{alertname=~"{OUTAGE_ALERTS}",alertstate="firing"}}[1w])', expected)
         assert not false_alerts, "false alerts:\n" + "\n".join(false_alerts)
 
     def alerts(self, query: str, ignored: Collection[str]) -> list[str]:
