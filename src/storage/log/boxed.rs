@@ -12,7 +12,7 @@ use crate::env::erased::{Boxed, DynEnv};
 use crate::types::{Offset, TopicId};
 
 impl Log<DynEnv> {
-    /// As [`Log::open`].
+    /// As [`Log::open`], for a log that is new or never has gaps.
     #[doc(hidden)]
     #[inline(never)]
     pub fn open_boxed(

@@ -73,6 +73,8 @@ pub struct KnownState {
     /// The batches below this offset were synced, if not their indexes. Damage there is no torn
     /// write, so it must not cost the intact batches behind it.
     pub synced_end: Offset,
+    /// No gap is taken for a flipped bit in a base offset.
+    pub trusts_base_offsets: bool,
 }
 
 #[doc(hidden)]
@@ -155,7 +157,9 @@ impl<E: Env> Log<E> {
         known: CheckpointState,
         now_ms: i64,
     ) -> Result<(Log<E>, RecoveryReport), OpenError> {
-        let known = KnownState { checkpoints: known, ..KnownState::default() };
+        // The caller may have appended behind a gap, and keeps no checkpoint that says so.
+        let known =
+            KnownState { checkpoints: known, trusts_base_offsets: true, ..KnownState::default() };
         let recovered = Log::recover(env, dir, topic_id, config, known, now_ms).await?;
         Ok((recovered.log, recovered.report))
     }
@@ -166,10 +170,11 @@ impl<E: Env> Log<E> {
         dir: &Path,
         topic_id: TopicId,
         config: Arc<LogConfig>,
-        KnownState { checkpoints: known, synced_end }: KnownState,
+        KnownState { checkpoints: known, synced_end, trusts_base_offsets }: KnownState,
         now_ms: i64,
     ) -> Result<RecoveredLog<E>, OpenError> {
-        let opening = Opening { env, dir, topic_id, config, known, synced_end, now_ms };
+        let opening =
+            Opening { env, dir, topic_id, config, known, synced_end, trusts_base_offsets, now_ms };
         let mut corrupt_segments = Vec::new();
         let (mut log, report) = opening.run(&mut corrupt_segments).await?;
         log.assert_nothing_past_end();
@@ -192,7 +197,16 @@ impl<E: Env> Log<E> {
         now_ms: i64,
     ) -> Result<Log<E>, OpenError> {
         let known = CheckpointState { log_start: start, ..CheckpointState::default() };
-        let opening = Opening { env, dir, topic_id, config, known, synced_end: Offset(0), now_ms };
+        let opening = Opening {
+            env,
+            dir,
+            topic_id,
+            config,
+            known,
+            synced_end: Offset(0),
+            trusts_base_offsets: false,
+            now_ms,
+        };
         let listing = listing::list(&opening.env, dir, start..start)
             .await
             .map_err(|error| opening.io(error))?;
@@ -206,8 +220,9 @@ struct Opening<'a, E: Env> {
     topic_id: TopicId,
     config: Arc<LogConfig>,
     known: CheckpointState,
-    /// See `KnownState`.
+    /// See `KnownState` for these two.
     synced_end: Offset,
+    trusts_base_offsets: bool,
     now_ms: i64,
 }
 

@@ -354,7 +354,7 @@ impl Storage {
         let mut retried = false;
         let (RecoveredLog { log, report: recovered, corrupt_segments }, now_ms) = loop {
             let (env, now_ms) = (self.env.clone(), self.env.clock().wall_ms());
-            let state = KnownState { checkpoints: known, synced_end };
+            let state = KnownState { checkpoints: known, synced_end, trusts_base_offsets: false };
             match Log::recover_boxed(env, &path, topic.id, config.clone(), state, now_ms).await {
                 Err(why @ (OpenError::TopicIdMismatch { .. } | OpenError::Deleted { .. }))
                     if !retried =>

@@ -46,6 +46,8 @@ pub struct ScanPolicy {
     pub recovery_point: Offset,
     /// Offsets may be missing between batches.
     pub gaps: bool,
+    /// See `KnownState`.
+    pub trusts_base_offsets: bool,
     /// The log has ended at the recovery point, unless that entry is lost.
     pub clean_shutdown: bool,
     /// Later leader epochs are ignored.
@@ -504,7 +506,8 @@ async fn flipped_base_offset<F: File>(
     trust: ScanPolicy,
 ) -> io::Result<Option<String>> {
     let first = batch.base_offset();
-    let is_doubtful = (first.0 ^ expected.0).count_ones() == 1
+    let is_doubtful = !trust.trusts_base_offsets
+        && (first.0 ^ expected.0).count_ones() == 1
         && first > expected.max(trust.log_start)
         && batch.next_offset() > trust.recovery_point;
 

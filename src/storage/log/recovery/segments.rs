@@ -304,6 +304,7 @@ impl<E: Env> Opening<'_, E> {
         let trust = ScanPolicy {
             recovery_point: point,
             gaps: self.has_gaps(),
+            trusts_base_offsets: self.trusts_base_offsets,
             clean_shutdown: self.known.clean_shutdown,
             epoch_max: self.epoch_max(),
             synced_end: self.synced_end,
