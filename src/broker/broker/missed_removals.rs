@@ -22,7 +22,7 @@ const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
 
 /// What the metadata log says of a stray. Each variant overrules those before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Fate {
+enum Outcome {
     Unknown,
     MovedAway,
     /// The stray may have records that the partition has lost.
@@ -32,7 +32,7 @@ enum Fate {
 
 struct Search {
     node: NodeId,
-    fates: BTreeMap<TopicIdPartition, Fate>,
+    outcomes: BTreeMap<TopicIdPartition, Outcome>,
 }
 
 /// To be called once, when the first `image` is applied.
@@ -42,8 +42,8 @@ pub(super) async fn delete_logs(broker: &Broker, image: &MetadataImage) {
         return;
     }
 
-    let fates = strays.iter().map(|(id, _)| (*id, Fate::Unknown)).cold_collect();
-    let mut search = Search { node: broker.node(), fates };
+    let outcomes = strays.iter().map(|(id, _)| (*id, Outcome::Unknown)).cold_collect();
+    let mut search = Search { node: broker.node(), outcomes };
     if let Err(error) = search.read_log(broker, image.provenance.end).await {
         warn!(%error, "stray logs are kept, because the metadata log cannot be searched for them");
         return;
@@ -83,17 +83,19 @@ impl Search {
         match record {
             MetadataRecord::RemoveTopic(removal) => {
                 let partitions = (removal.topic_id, 0)..=(removal.topic_id, i32::MAX);
-                self.fates.range_mut(partitions).for_each(|(_, fate)| *fate = Fate::TopicDeleted);
+                self.outcomes
+                    .range_mut(partitions)
+                    .for_each(|(_, outcome)| *outcome = Outcome::TopicDeleted);
             }
             MetadataRecord::PartitionChange(change) => {
                 let id = (change.topic_id, change.partition_id);
-                let Some(fate) = self.fates.get_mut(&id) else { return };
+                let Some(outcome) = self.outcomes.get_mut(&id) else { return };
 
                 if change.replicas.as_ref().is_some_and(|nodes| !nodes.contains(&self.node.0)) {
-                    *fate = Fate::MovedAway.max(*fate);
+                    *outcome = Outcome::MovedAway.max(*outcome);
                 }
                 if change.leader_recovery_state == LeaderRecoveryState::Recovering.to_wire() {
-                    *fate = Fate::ElectedUncleanly.max(*fate);
+                    *outcome = Outcome::ElectedUncleanly.max(*outcome);
                 }
             }
             _ => {}
@@ -103,9 +105,9 @@ impl Search {
     /// The image must agree, because the record may be of an aborted metadata transaction. While a
     /// moved partition has no leader, the stray may be its last copy.
     fn is_removed(&self, id @ (topic, index): TopicIdPartition, image: &MetadataImage) -> bool {
-        match (self.fates[&id], image.partition(topic, index)) {
-            (Fate::TopicDeleted, None) => true,
-            (Fate::MovedAway, Some(partition)) => {
+        match (self.outcomes[&id], image.partition(topic, index)) {
+            (Outcome::TopicDeleted, None) => true,
+            (Outcome::MovedAway, Some(partition)) => {
                 partition.leader.is_some() && !partition.replicas.contains(&self.node)
             }
             _ => false,
