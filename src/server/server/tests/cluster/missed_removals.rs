@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::env::disk::Disk;
-use crate::protocol::messages::delete_topics_request::DeleteTopicsRequest;
+use crate::protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
 use crate::protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
 
 async fn with_records(cluster: &Cluster, name: &str, replicas: &[i32]) -> Topic {
@@ -42,8 +42,9 @@ fn a_start_deletes_what_was_moved_away_or_deleted_meanwhile() {
         let disk = cluster.stop(3).await;
 
         cluster.move_to(&moved, &[1, 2]).await;
-        let topic_names = vec![Text::new("deleted"), Text::new("recreated")];
-        let request = DeleteTopicsRequest { topic_names, timeout_ms: 5000, ..Default::default() };
+        let named = |name| DeleteTopicState { name: Some(Text::new(name)), ..Default::default() };
+        let topics = vec![named("deleted"), named("recreated")];
+        let request = DeleteTopicsRequest { topics, timeout_ms: 5000, ..Default::default() };
         cluster.client().call(None, &request).await.unwrap();
         cluster.create_on("recreated", &[1, 2, 3]).await;
 
