@@ -88,19 +88,7 @@ fn address(text: &str) -> Result<(String, u16), String> {
 }
 
 pub fn run(Command::Init(init): &Command) -> Result<(), Failure> {
-    let nodes = if init.node.is_empty() {
-        vec![("localhost".to_owned(), CLIENT_PORT)]
-    } else {
-        init.node.clone()
-    };
-    for (nth, (host, port)) in nodes.iter().enumerate() {
-        if nodes[..nth].iter().any(|(other, at)| other == host && at.abs_diff(*port) < 3) {
-            return Err(Failure::Usage(format!(
-                "--node {host}:{port}: each node needs three ports of its own"
-            )));
-        }
-    }
-
+    let nodes = nodes_of(init)?;
     let members = Members::read(&init.dir)?;
     let quorum = members.admit(&nodes)?;
     let has_authority = init.dir.join("ca.pem").exists();
@@ -144,13 +132,7 @@ pub fn run(Command::Init(init): &Command) -> Result<(), Failure> {
         }
     }
 
-    for id in members.foreign_voters(&quorum) {
-        output::warn(&format!(
-            "the options of node {id} name other voters than those of the first nodes, so the \
-             cluster can split. Remove {dir}/node{id}/server.properties, run this command again, \
-             and restart that node with the new file"
-        ));
-    }
+    warn_of_foreign_voters(&members.foreign_voters(&quorum), &init.dir);
 
     let voters = quorum.entries.len();
     if !starts.is_empty() && quorum.voter(1).is_some() && voters < nodes.len().min(3) {
@@ -179,6 +161,34 @@ pub fn run(Command::Init(init): &Command) -> Result<(), Failure> {
     output::print_data(&format!(
         "{report}Then:\n  ottla cluster describe --command-config {dir}/{ADMIN_FILE}"
     ))
+}
+
+fn nodes_of(init: &Init) -> Result<Vec<Address>, Failure> {
+    let nodes = if init.node.is_empty() {
+        vec![("localhost".to_owned(), CLIENT_PORT)]
+    } else {
+        init.node.clone()
+    };
+    for (nth, (host, port)) in nodes.iter().enumerate() {
+        if nodes[..nth].iter().any(|(other, at)| other == host && at.abs_diff(*port) < 3) {
+            return Err(Failure::Usage(format!(
+                "--node {host}:{port}: each node needs three ports of its own"
+            )));
+        }
+    }
+
+    Ok(nodes)
+}
+
+fn warn_of_foreign_voters(ids: &[usize], dir: &Path) {
+    let dir = dir.display();
+    for id in ids {
+        output::warn(&format!(
+            "the options of node {id} name other voters than those of the first nodes, so the \
+             cluster can split. Remove {dir}/node{id}/server.properties, run this command again, \
+             and restart that node with the new file"
+        ));
+    }
 }
 
 fn is_local(host: &str) -> bool {

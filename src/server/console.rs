@@ -226,6 +226,7 @@ impl Console {
         Ok(response)
     }
 
+    #[expect(clippy::too_many_lines, reason = "a table with a row for each route")]
     fn handler<'a>(
         &'a self,
         cluster: &'a Cluster,

@@ -136,6 +136,7 @@ impl Kind {
         )
     }
 
+    #[expect(clippy::too_many_lines, reason = "a table with a row for each kind")]
     fn remedy(self) -> &'static str {
         match self {
             Kind::Quorum => {
