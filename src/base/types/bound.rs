@@ -91,7 +91,7 @@ bounds! {
     JournaledLogBytes = 64 * KIB,
     /// A write to the journal ends with the log that reaches this size.
     JournalFrameBytes = 2 * MIB,
-    /// Of each of the journal's two files. A start after a crash reads both into memory.
+    /// Of each of the journal's two files.
     JournalFileBytes = 128 * MIB,
 }
 
