@@ -337,6 +337,13 @@ def test_no_group_is_ahead_of_a_partition_whose_end_the_point_does_not_know(new,
     if point_is == "complete":
         point = point_now(first)
     else:
+        # Only a scheduled point can be the first partial one, and a start schedules one at once.
+        first.stop()
+        first.start()
+        wait_until(lambda: rows(None, "backup", "list", "-n", 1, *source(folder))[0]["state"] == "partial")
+
+        # The requested point must have the offsets of the groups.
+        wait_until(lambda: sorted(partitions(first, "__consumer_offsets")[0]["isr_nodes"]) == [1, 2])
         ottla(first, "backup", "now", code=10)
         point = rows(None, "backup", "list", "-n", 1, *source(folder))[0]["point"]
 
