@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
 use self::client_throttle::ClientThrottle;
+use self::empty_responses::EmptyResponses;
 use self::fetch_sessions::cache::FetchSessionCache;
 use self::open_connections::OpenConnections;
 use self::recently_fenced::RecentlyFenced;
@@ -54,6 +55,7 @@ use crate::types::{BrokerEpoch, Instant, NodeId, Offset};
 pub(crate) mod client_throttle;
 mod config_warnings;
 pub mod console;
+pub(crate) mod empty_responses;
 mod epoch_check;
 pub mod fetch_sessions;
 mod group_jobs;
@@ -115,6 +117,7 @@ pub struct Broker {
     console: console::ConsoleState,
     fetch_sessions: FetchSessionCache,
     suspended_fetches: SuspendedFetches,
+    empty_responses: EmptyResponses,
     beginnings: NodeMutex<Beginnings>,
     queues: Arc<Queues>,
     recently_fenced: Mutex<RecentlyFenced>,
@@ -213,6 +216,10 @@ impl Broker {
 
     pub(crate) fn suspended_fetches(&self) -> &SuspendedFetches {
         &self.suspended_fetches
+    }
+
+    pub(crate) fn empty_responses(&self) -> &EmptyResponses {
+        &self.empty_responses
     }
 
     pub(crate) fn beginnings(&self) -> NodeGuard<'_, Beginnings> {

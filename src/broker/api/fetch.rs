@@ -79,7 +79,8 @@ async fn respond(request: ReceivedRequest) -> Response {
             Run::Unanswered(fetch, session) => (fetch, session),
         };
         runs += 1;
-        Box::pin(ctx.broker.suspended_fetches().suspend(env, fetch, runs)).await;
+        let empty_responses = ctx.broker.empty_responses();
+        Box::pin(ctx.broker.suspended_fetches().suspend(env, empty_responses, fetch, runs)).await;
 
         request = frame.clone().body().expect("the same frame was decoded before");
         waited = env.clock().now().since(begun);

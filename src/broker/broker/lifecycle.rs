@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 
 use crate::broker::client_throttle::ClientThrottle;
 use crate::broker::config_warnings::{self, UnsupportedConfigWarnings};
+use crate::broker::empty_responses::EmptyResponses;
 use crate::broker::fetch_sessions::cache::FetchSessionCache;
 use crate::broker::reload::apply_broker_config;
 use crate::broker::suspended_fetches::SuspendedFetches;
@@ -139,6 +140,7 @@ impl Broker {
                 meters,
                 fetch_sessions: FetchSessionCache::new(slots),
                 suspended_fetches: SuspendedFetches::new(),
+                empty_responses: EmptyResponses::default(),
                 beginnings: NodeMutex::default(),
                 recently_fenced: Mutex::default(),
                 open_connections: Default::default(),

@@ -4,8 +4,9 @@
 //! one waker at each partition, and runs again from its start when a partition changes or its time
 //! is over. It is never answered early, because its client would ask again at once.
 //!
-//! Thousands of these fetches may become ready together. They resume in turns, so that they do not
-//! fill the runtime's queue ahead of producers, followers and the quorum.
+//! Thousands of these fetches may get records together. They resume in turns, so that they do not
+//! fill the runtime's queue ahead of producers, followers and the quorum. Those without records
+//! wait for `empty_responses`.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -15,6 +16,7 @@ use std::time::Duration;
 use ottla_base::warn;
 use tokio::sync::Semaphore;
 
+use crate::broker::empty_responses::{EmptyResponses, TURN_PARTITIONS_MIN, TURN_WAIT_MAX};
 use crate::broker::fetch_sessions::Place;
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -35,13 +37,8 @@ const UNWATCHED_INTERVAL: Duration = Duration::from_millis(500);
 const PROMPT_RUNS_MAX: u32 = 3;
 const RERUN_PAUSE: Duration = Duration::from_millis(50);
 
-/// A fetch of fewer partitions costs no more than any small request, and needs no turn.
-const TURN_PARTITIONS_MIN: usize = 10;
-/// How many fetches resume in one round of the runtime: with news, and without.
+/// How many fetches with news resume in one round of the runtime.
 const CHANGED_TURNS: usize = 4;
-const EMPTY_TURNS: usize = 1;
-/// The longest wait for a turn. Clients give up after 30 s.
-const TURN_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The memory that a connection has reserved for one fetch.
 pub trait FetchMemory: Send + Sync {
@@ -69,24 +66,25 @@ pub(crate) struct UnansweredFetch {
 
 pub(crate) struct SuspendedFetches {
     changed_turns: Semaphore,
-    empty_turns: Semaphore,
     warning: Once,
 }
 
 impl SuspendedFetches {
     pub fn new() -> SuspendedFetches {
-        SuspendedFetches {
-            changed_turns: Semaphore::new(CHANGED_TURNS),
-            empty_turns: Semaphore::new(EMPTY_TURNS),
-            warning: Once::new(),
-        }
+        SuspendedFetches { changed_turns: Semaphore::new(CHANGED_TURNS), warning: Once::new() }
     }
 
     /// Returns when the fetch is to run again. It has run `runs` times so far.
-    pub async fn suspend(&self, env: &DynEnv, fetch: UnansweredFetch, runs: u32) {
+    pub async fn suspend(
+        &self,
+        env: &DynEnv,
+        empty_responses: &EmptyResponses,
+        fetch: UnansweredFetch,
+        runs: u32,
+    ) {
         let UnansweredFetch { memory, partitions, watch, has_records, mut deadline } = fetch;
         let clock = env.clock();
-        let needs_turn = partitions.len() >= TURN_PARTITIONS_MIN;
+        let partition_count = partitions.len();
 
         let mut watched = Vec::new();
         if memory.suspend(partitions.len() * WATCH_BYTES) {
@@ -111,8 +109,8 @@ impl SuspendedFetches {
         // A change also ends the wait for the turn of an empty response.
         let expiry = async {
             clock.sleep_until(deadline).await;
-            if needs_turn && !has_records {
-                wait_for_turn(env, &self.empty_turns).await;
+            if !has_records {
+                clock.sleep_until(empty_responses.take_turn(partition_count, clock.now())).await;
             }
         };
         let may_have_records = tokio::select! {
@@ -121,17 +119,13 @@ impl SuspendedFetches {
             () = expiry => has_records,
         };
         watch.stop_polling();
-        if needs_turn && may_have_records {
-            wait_for_turn(env, &self.changed_turns).await;
+        if may_have_records && partition_count >= TURN_PARTITIONS_MIN {
+            // A turn only lets the other tasks run first. So none is held during a read.
+            let _turn = clock.timeout(TURN_WAIT_MAX, self.changed_turns.acquire()).await;
+            env.yield_now().await;
         }
 
         drop(watched);
         memory.resume().await;
     }
-}
-
-/// A turn only lets the other tasks run first. So none is held while a fetch waits for a disk.
-async fn wait_for_turn(env: &DynEnv, turns: &Semaphore) {
-    let _turn = env.clock().timeout(TURN_WAIT_MAX, turns.acquire()).await;
-    env.yield_now().await;
 }

@@ -482,6 +482,7 @@ impl<'a> FetchRead<'a> {
             active.watched = active.watch(&session.watch);
             indexes.insert(active.place, index);
         }
+
         while !self.can_respond() {
             let changed = tokio::select! {
                 biased;
@@ -491,21 +492,51 @@ impl<'a> FetchRead<'a> {
                 }
                 changed = poll_fn(|cx| session.watch.poll(cx)) => changed,
             };
-            let now = clock.now();
-            for place in changed {
-                let Some(mut target) = session.activate(place) else { continue };
-                let index = *indexes.entry(place).or_insert_with(|| {
-                    let found = find(ctx, &ctx.broker.image(), &mut target);
-                    self.is_urgent |= found.is_err();
-                    self.partitions.push(ActivePartition::new(place, target, found));
-                    self.partitions.len() - 1
-                });
-                self.read(index).await;
-                let active = &mut self.partitions[index];
-                (active.watched, active.changed_at) = (active.watch(&session.watch), Some(now));
+            self.read_changed(ctx, session, &mut indexes, changed).await;
+        }
+
+        if self.is_empty() && self.limits.reader.follower.is_none() {
+            let turn = ctx.broker.empty_responses().take_turn(self.partitions.len(), clock.now());
+            while self.is_empty() && clock.now() < turn {
+                let changed = tokio::select! {
+                    biased;
+                    () = clock.sleep_until(turn) => break,
+                    changed = poll_fn(|cx| session.watch.poll(cx)) => changed,
+                };
+                self.read_changed(ctx, session, &mut indexes, changed).await;
             }
         }
         session.watch.stop_polling();
+    }
+
+    /// Whether a response would tell the client nothing that it waits for.
+    fn is_empty(&self) -> bool {
+        self.bytes == 0 && !self.can_respond()
+    }
+
+    /// `indexes` has the position in `partitions` of each place.
+    async fn read_changed(
+        &mut self,
+        ctx: &RequestContext,
+        session: &mut FetchSession,
+        indexes: &mut BTreeMap<Place, usize>,
+        changed: Vec<Place>,
+    ) {
+        let now = ctx.broker.env().clock().now();
+        for place in changed {
+            let Some(mut target) = session.activate(place) else { continue };
+            let index = *indexes.entry(place).or_insert_with(|| {
+                let found = find(ctx, &ctx.broker.image(), &mut target);
+                self.is_urgent |= found.is_err();
+                self.partitions.push(ActivePartition::new(place, target, found));
+                self.partitions.len() - 1
+            });
+            self.read(index).await;
+
+            let active = &mut self.partitions[index];
+            active.watched = active.watch(&session.watch);
+            active.changed_at = Some(now);
+        }
     }
 
     /// Drops the results, and keeps what a suspended fetch needs.

@@ -102,6 +102,7 @@ async fn waiting_consumers_delay_nobody_and_cost_nothing_until_their_time_is_ove
         }
 
         crowd.world.pass(SECOND).await;
+        crowd.world.pass(SECOND).await;
         for consumer in &mut crowd.consumers {
             let response = decode_response::<FetchRequest>(consumer.receive().await, FETCH);
             assert_eq!(response.unwrap().1.responses[0].partitions.len(), partitions as usize);
@@ -126,6 +127,27 @@ async fn a_write_overtakes_the_empty_responses_of_fetches_that_expire_together()
     });
     let resumed = writing.await.unwrap();
     assert!(resumed < 20, "{resumed}");
+}
+
+#[tokio::test]
+async fn empty_responses_take_turns_and_records_wait_for_none() {
+    // The memory suffices for three fetches, and the others are suspended.
+    for consumers in [3, 100] {
+        let mut crowd = Crowd::start(consumers - 1, 100).await;
+        crowd.world.held.advance(Duration::from_micros(1));
+        let mut reader = crowd.join(&wide_fetch("t", 100)).await;
+        crowd.world.pass(19 * SECOND).await;
+        crowd.world.pass(SECOND).await;
+
+        let mut answered = 0;
+        for consumer in &mut crowd.consumers {
+            answered += usize::from(consumer.fetched().await.is_some());
+        }
+        assert!(answered <= 1, "{answered} of {consumers}");
+
+        crowd.write(1).await;
+        assert_eq!(reader.fetched_end().await, 1);
+    }
 }
 
 #[tokio::test]
