@@ -12,6 +12,7 @@ mod codec_records;
 mod command_line;
 mod compat;
 mod dev_cluster;
+mod fault_model;
 mod features;
 mod fuzz_corpus;
 mod log;

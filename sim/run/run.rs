@@ -481,11 +481,16 @@ fn conditions(plan: &Plan) -> Conditions {
     // Between several nodes, or through a tiny window, a record takes longer than the most impatient producers wait.
     let is_patient = (!is_cluster && link.tiny_window_ppm == 0)
         || plan.producers.iter().all(|it| it.delivery_ms >= PATIENCE_MS_MIN);
+
+    // A single node that syncs each record keeps those with acks=1, too.
+    let is_relaxed = plan.topics.iter().any(|topic| topic.configs.contains_key("flush.messages"));
+    let has_lost_power =
+        plan.last_kill.as_ref().is_some_and(|last| power(&last.how)) || faults().any(is_power);
+
     Conditions {
         // Who moves away is no leader any more, and clients hear of it.
         fault_free: plan.is_fault_free() && plan.moves.is_empty() && is_patient,
-        power_failed: plan.last_kill.as_ref().is_some_and(|last| power(&last.how))
-            || faults().any(is_power),
+        power_failed: has_lost_power && (is_cluster || is_relaxed),
         clock_jumped: faults().any(|fault| matches!(fault, Fault::WallJump { .. })),
         replicas_keep_up: plan.faults.is_empty()
             && plan.moves.is_empty()
