@@ -56,6 +56,8 @@ pub mod index;
 pub mod index_check;
 mod largest_timestamp;
 mod offsets;
+#[doc(hidden)]
+pub mod old_format;
 pub mod packed;
 #[doc(hidden)]
 pub mod parallel;

@@ -16,6 +16,7 @@ use crate::log::checksums::LogChecksums;
 use crate::log::derive::SegmentDeriver;
 use crate::log::epochs::LeaderEpochs;
 use crate::log::index::SegmentIndex;
+use crate::log::old_format;
 use crate::log::producer_state::ProducerStates;
 use crate::log::read::{ReadError, ignore_unreadable};
 use crate::log::segment::{ClosedSegment, FileKind, segment_path};
@@ -345,6 +346,7 @@ impl<E: Env> Opening<'_, E> {
         }
         let count = first + scanned.len();
         let last = scanned.last().expect("the segment of the recovery point was scanned");
+        self.check_format(last).await?;
         self.check_undamaged(last)?;
         if last.invalid.is_some() || count < all.len() {
             self.check_cut(last).await?;
@@ -396,6 +398,23 @@ impl<E: Env> Opening<'_, E> {
     pub(super) async fn sync_snapshot(&self, base: Offset) -> io::Result<()> {
         let path = segment_path(self.dir, base, FileKind::Snapshot);
         self.sync(&[self.env.disk().open(&path, Open::Existing)?]).await
+    }
+
+    /// Refuses a log whose batches are followed by records of an old format. Those are no torn write.
+    async fn check_format(&self, last: &LoadedSegment) -> Result<(), OpenError> {
+        if last.invalid.is_none() {
+            return Ok(());
+        }
+
+        let path = segment_path(self.dir, last.base, FileKind::Log);
+        match old_format::is_at(self.env.disk(), &path, last.size).await {
+            Ok(true) => {
+                let what = "records of format 0 or 1, which only Kafka reads".to_owned();
+                Err(self.damaged(last.end, last.base, last.size, what))
+            }
+            // A sector that cannot be read is damage, which the other checks decide on.
+            Ok(false) | Err(_) => Ok(()),
+        }
     }
 
     /// A log that ends before its durable end has lost synced records, unless they were deleted. An invalid

@@ -415,3 +415,23 @@ fn a_first_segment_that_is_lost_with_its_indexes_is_one_hole() {
         }
     });
 }
+
+#[test]
+fn records_of_an_old_format_are_not_cut_as_a_torn_write() {
+    run(async {
+        let env = memory();
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        builder.push(NewRecord::default());
+        let batch = builder.build();
+        let old = crate::log::old_format::tests::old_message(1, 1);
+
+        let path = Path::new(DIR).join("00000000000000000000.log");
+        for written in [old.clone(), [&batch[..], &old].concat()] {
+            env.disk().put(&path, written.clone());
+
+            let refused = open(&env, &small(), unclean(Offset(0))).await.map(drop).unwrap_err();
+            assert!(refused.to_string().contains("format 0 or 1"), "{refused}");
+            assert_eq!(env.disk().contents(&path), Some(written));
+        }
+    });
+}
