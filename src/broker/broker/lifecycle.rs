@@ -248,7 +248,7 @@ impl Broker {
             if std::mem::take(&mut first) {
                 config_warnings::warn_at_start(&image, self.cluster.node);
                 self.storage.quarantine_stray_logs(std::mem::take(&mut places), &image).await;
-                Box::pin(missed_removals::delete_logs(&self, &image)).await;
+                Box::pin(missed_removals::start_search(&self, &image)).await;
             }
             self.storage.warn_of_unopened(&mut warning);
             self.recently_fenced().on_image(&self.image(), &image, clock.now());

@@ -2,23 +2,23 @@
 //!
 //! That the image lacks a replica is no reason to delete it, because damaged metadata looks the
 //! same. So a start renames each such log to `-stray`, and then searches the metadata log for the
-//! record that has removed it. A start without strays reads nothing.
+//! record that has removed it. The retained log may have any size, so the node serves meanwhile.
+//! A start without strays reads nothing.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use ottla_base::warn;
 
 use crate::broker::Broker;
 use crate::env::Env;
 use crate::metadata::image::MetadataImage;
-use crate::metadata::replay::RecordProblem;
+use crate::metadata::replay::decode_batch;
 use crate::metadata::topic::LeaderRecoveryState;
-use crate::protocol::messages::{MetadataRecord, decode_metadata_record};
-use crate::protocol::records::batch::Batch;
+use crate::protocol::messages::MetadataRecord;
+use crate::storage::quarantine::StrayLog;
 use crate::types::cold::ColdCollect;
 use crate::types::{NodeId, Offset, TopicIdPartition};
-
-const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
 
 /// What the metadata log says of a stray. Each variant overrules those before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,20 +36,27 @@ struct Search {
 }
 
 /// To be called once, when the first `image` is applied.
-pub(super) async fn delete_logs(broker: &Broker, image: &MetadataImage) {
+pub(super) async fn start_search(broker: &Arc<Broker>, image: &Arc<MetadataImage>) {
     let strays = broker.storage.take_new_strays().await;
-    if strays.is_empty() {
-        return;
+    if !strays.is_empty() {
+        let deleting = delete_logs(broker.clone(), image.clone(), strays);
+        broker.storage.track_task(broker.env().spawn("missed-removals", deleting));
     }
+}
 
+async fn delete_logs(
+    broker: Arc<Broker>,
+    image: Arc<MetadataImage>,
+    strays: Vec<(TopicIdPartition, StrayLog)>,
+) {
     let outcomes = strays.iter().map(|(id, _)| (*id, Outcome::Unknown)).cold_collect();
     let mut search = Search { node: broker.node(), outcomes };
-    if let Err(error) = search.read_log(broker, image.provenance.end).await {
+    if let Err(error) = search.read_log(&broker, image.provenance.end).await {
         warn!(%error, "stray logs are kept, because the metadata log cannot be searched for them");
         return;
     }
 
-    let removed = strays.into_iter().filter(|(id, _)| search.is_removed(*id, image));
+    let removed = strays.into_iter().filter(|(id, _)| search.is_removed(*id, &image));
     let removed = Vec::from_iter(removed.map(|(_, stray)| stray));
     broker.storage.delete_strays(&removed).await;
 }
@@ -62,19 +69,10 @@ impl Search {
             let batches = quorum.read_some(at, end).await.map_err(|error| error.to_string())?;
             at = batches.last().ok_or_else(|| format!("it lacks offset {at}"))?.next_offset();
 
-            for batch in batches.iter().filter(|batch| !batch.is_control()) {
-                self.on_batch(batch).map_err(|error| error.to_string())?;
+            for decoded in batches.iter().flat_map(|batch| decode_batch(batch, Offset(0))) {
+                self.on_record(&decoded.map_err(|error| error.to_string())?.record);
             }
             broker.env().yield_now().await;
-        }
-        Ok(())
-    }
-
-    fn on_batch(&mut self, batch: &Batch) -> Result<(), RecordProblem> {
-        for record in batch.records(DECOMPRESSED_BYTES_MAX) {
-            let value = record?.value.ok_or(RecordProblem::NoValue)?;
-            let (record, _version) = decode_metadata_record(value)?;
-            self.on_record(&record);
         }
         Ok(())
     }

@@ -39,6 +39,34 @@ pub enum RecordProblem {
     Transaction { record: &'static str, problem: &'static str },
 }
 
+pub struct DecodedRecord {
+    pub at: Offset,
+    pub record: MetadataRecord,
+    pub version: i16,
+}
+
+/// The metadata records of a batch of the log, from the offset `from` on. A control batch has none.
+pub fn decode_batch(
+    batch: &Batch,
+    from: Offset,
+) -> impl Iterator<Item = Result<DecodedRecord, ReplayError>> {
+    let records = (!batch.is_control()).then(|| batch.records(DECOMPRESSED_BYTES_MAX));
+    records.into_iter().flatten().filter_map(move |record| match record {
+        Ok(record) => {
+            let at = batch.offset_of(&record);
+            (at >= from).then(|| decode(at, record.value))
+        }
+        Err(error) => Some(Err(ReplayError { at: batch.base_offset(), error: error.into() })),
+    })
+}
+
+fn decode(at: Offset, value: Option<Bytes>) -> Result<DecodedRecord, ReplayError> {
+    let value = value.ok_or(ReplayError { at, error: RecordProblem::NoValue })?;
+    let (record, version) =
+        decode_metadata_record(value).map_err(|error| ReplayError { at, error: error.into() })?;
+    Ok(DecodedRecord { at, record, version })
+}
+
 #[derive(Clone, Debug, Default)]
 pub struct Replay {
     image: MetadataImage,
@@ -54,7 +82,7 @@ impl Replay {
     ) -> Result<Replay, ReplayError> {
         let mut replay = Replay::default();
         for (nth, value) in (0..).map(Offset).zip(values) {
-            replay.decode_and_replay(value).map_err(|error| ReplayError { at: nth, error })?;
+            replay.replay_value(value, nth)?;
         }
         replay.image.provenance = provenance;
         Ok(replay)
@@ -63,19 +91,10 @@ impl Replay {
     /// Applies the next batch of the log. Records that the image already contains are skipped,
     /// because a snapshot may end within a batch.
     pub fn replay_batch(&mut self, batch: &Batch) -> Result<(), ReplayError> {
-        if !batch.is_control() {
-            for record in batch.records(DECOMPRESSED_BYTES_MAX) {
-                let at = |error| ReplayError { at: batch.base_offset(), error };
-                let record = record.map_err(|error| at(error.into()))?;
-                let offset = batch.offset_of(&record);
-                if offset < self.image.provenance.end {
-                    continue;
-                }
-                let at = |error| ReplayError { at: offset, error };
-                let value = record.value.ok_or_else(|| at(RecordProblem::NoValue))?;
-                self.decode_and_replay(value).map_err(at)?;
-            }
+        for decoded in decode_batch(batch, self.end()) {
+            self.replay_decoded(&decoded?)?;
         }
+
         let timestamp_ms = batch.max_timestamp_ms();
         let (end, epoch) = (batch.next_offset(), batch.leader_epoch());
         self.image.provenance = Provenance { end, epoch, timestamp_ms };
@@ -117,12 +136,12 @@ impl Replay {
     }
 
     pub fn replay_value(&mut self, value: Bytes, at: Offset) -> Result<(), ReplayError> {
-        self.decode_and_replay(value).map_err(|error| ReplayError { at, error })
+        self.replay_decoded(&decode(at, Some(value))?)
     }
 
-    fn decode_and_replay(&mut self, value: Bytes) -> Result<(), RecordProblem> {
-        let (record, version) = decode_metadata_record(value)?;
-        self.replay_record(&record, version)
+    fn replay_decoded(&mut self, decoded: &DecodedRecord) -> Result<(), ReplayError> {
+        let replayed = self.replay_record(&decoded.record, decoded.version);
+        replayed.map_err(|error| ReplayError { at: decoded.at, error })
     }
 
     pub fn replay_record(
