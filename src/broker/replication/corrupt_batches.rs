@@ -119,10 +119,15 @@ impl BatchRepair {
 
         let mut sources = Sources::new(&self.cluster, &self.store, id);
         let mut repaired = self.repair(hosted, &survey, &mut sources).await;
-        if repaired.as_ref().is_err_and(|error| recopy::can_overcome(error, &survey))
-            && let Some(peer) = sources.whole_peer().await
-        {
-            repaired = Box::pin(self.recopy(hosted, &survey, peer, &mut sources)).await;
+        if repaired.as_ref().is_err_and(|error| recopy::can_overcome(error, &survey)) {
+            for peer in sources.whole_peers().await {
+                repaired = Box::pin(self.recopy(hosted, &survey, peer, &mut sources)).await;
+
+                // Any other error is this replica's own, and the next peer would meet it, too.
+                if !matches!(repaired, Err(RepairError::Patch(_))) {
+                    break;
+                }
+            }
         }
 
         let error = match repaired {

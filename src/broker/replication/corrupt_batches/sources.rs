@@ -83,17 +83,19 @@ impl<'a> Sources<'a> {
         Err(refusal)
     }
 
-    /// Another in-sync replica that knows of no damage of its own.
-    pub async fn whole_peer(&mut self) -> Option<NodeId> {
+    /// The other in-sync replicas that know of no damage of their own.
+    pub async fn whole_peers(&mut self) -> Vec<NodeId> {
         let image = self.cluster.image();
         let (topic, index) = self.id;
-        for &peer in &image.partition(topic, index)?.isr {
+
+        let mut whole = Vec::new();
+        for &peer in image.partition(topic, index).map_or(&[][..], |known| &known.isr) {
             let reply = self.ask_peer(peer, Offset(0)..Offset(0)).await;
             if reply.is_some_and(|reply| reply.is_whole) {
-                return Some(peer);
+                whole.push(peer);
             }
         }
-        None
+        whole
     }
 
     pub async fn ask_peer(

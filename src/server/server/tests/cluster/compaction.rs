@@ -1,4 +1,4 @@
-//! Tests of compaction while a replica is away.
+//! Tests of compaction while a replica is away or damaged.
 
 use super::*;
 use crate::protocol::records::batch::Batch;
@@ -121,5 +121,67 @@ fn a_corrupt_tombstone_that_the_peers_have_removed_heals_and_brings_no_value_bac
             wait_for_keys(disk, &["b", "d", "a", "c"]).await;
             assert!(!disk.paths().iter().any(|path| path.to_string_lossy().contains("-stray")));
         }
+    });
+}
+
+const SEGMENT: &str = "/disk/data/table-0/00000000000000000000.log";
+const MAGIC: usize = 16;
+
+/// Node 1 closes no segment, so it keeps a value and its tombstone, which the last replica removes.
+async fn compacted_by_peer(
+    replicas: &[i32],
+    options_of_2: &[(&'static str, &'static str)],
+) -> (Cluster, Topic, Appender, [MemoryDisk; 3]) {
+    let mut cluster = Cluster::new(vec![
+        ("log.cleanup.policy", "compact,delete"),
+        ("log.retention.ms", "-1"),
+        ("log.cleaner.backoff.ms", "20"),
+        ("log.cleaner.min.cleanable.ratio", "0"),
+        ("log.cleaner.delete.retention.ms", "0"),
+        ("log.scrub.interval.ms", "500"),
+        ("min.insync.replicas", "1"),
+    ]);
+    let disks = [(); 3].map(|()| empty_disk());
+    cluster.start_node(1, disks[0].clone());
+    cluster.options.push(("log.roll.ms", "1"));
+    cluster.start_node(3, disks[2].clone());
+    cluster.options.extend(options_of_2);
+    cluster.start_node(2, disks[1].clone());
+    cluster.wait_until_ready().await;
+
+    let topic = cluster.create_on("table", replicas).await;
+    let mut writer = Appender::new(&cluster).await;
+    writer.put(&topic, "deleted", Some("value")).await;
+    writer.put(&topic, "deleted", None).await;
+    for (key, kept) in [("a", ["deleted", "a"]), ("b", ["a", "b"])] {
+        writer.put(&topic, key, Some("1")).await;
+        wait_for_keys(&disks[replicas.len() - 1], &kept).await;
+    }
+    (cluster, topic, writer, disks)
+}
+
+fn batches_of(disk: &MemoryDisk) -> Vec<Batch> {
+    Batch::split_all(disk.contents(Path::new(SEGMENT)).unwrap().into()).unwrap()
+}
+
+fn corrupt_tombstone(disk: &MemoryDisk) {
+    disk.flip_bit(Path::new(SEGMENT), batches_of(disk)[0].size_bytes() as usize + MAGIC);
+}
+
+#[test]
+fn a_log_is_copied_from_the_second_whole_peer_if_the_first_one_lacks_its_start() {
+    run(async {
+        // Node 2 is whole, but its retention has removed the start of the log.
+        let short_retention = [
+            ("log.retention.bytes", "1"),
+            ("log.retention.check.interval.ms", "100"),
+            ("log.initial.task.delay.ms", "0"),
+        ];
+        let (_cluster, _, _, disks) = compacted_by_peer(&[1, 2, 3], &short_retention).await;
+        wait_for_keys(&disks[1], &["b"]).await;
+
+        corrupt_tombstone(&disks[0]);
+
+        wait_for_keys(&disks[0], &["a", "b"]).await;
     });
 }
