@@ -118,6 +118,16 @@ impl BatchRepair {
         };
 
         let mut sources = Sources::new(&self.cluster, &self.store, id);
+        if let Some(end) = survey.holes.last().filter(|end| end.may_be_gap)
+            && sources.all_lack(end, &survey.rules).await
+            && partition.accept_gap(&survey)
+        {
+            warn!(target: LOG_TARGET, %partition, %file, offset = %end.offsets.start,
+                next = %end.offsets.end,
+                "offsets between two segments are in no replica, and count as compacted");
+            return schedule.on_repaired(segment, self.now());
+        }
+
         let mut repaired = self.repair(hosted, &survey, &mut sources).await;
         if repaired.as_ref().is_err_and(|error| recopy::can_overcome(error, &survey)) {
             for peer in sources.whole_peers().await {

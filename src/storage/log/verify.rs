@@ -57,6 +57,9 @@ pub struct Hole {
     pub may_be_sent: bool,
     /// Nothing is wrong but that an intact batch begins later than expected.
     pub is_gap: bool,
+    /// A closed segment ends with a whole batch before the next one begins, and its indexes name no
+    /// later batch. Only other copies can tell whether records are lost there, or were compacted.
+    pub may_be_gap: bool,
     pub cause: String,
 }
 
@@ -229,16 +232,19 @@ impl<E: Env> SegmentVerifier<E> {
         }
 
         let size = self.file.size();
-        if self.expected.has_gaps
-            && size >= self.known_bytes
+        let mut may_be_gap = false;
+        if size >= self.known_bytes
             && let Some(file) = self.file.handle()
         {
             let checked = self.view.check_end(self.segment.base, file, true).await;
-            if !matches!(checked, Err(ReadError::Damaged { .. })) {
+            if self.expected.has_gaps && !matches!(checked, Err(ReadError::Damaged { .. })) {
                 return None;
             }
+
+            // Recovery puts an empty segment in the place of lost ones.
+            may_be_gap = checked.is_ok() && size > 0 && !self.segment.is_active;
         }
-        Some(self.hole_until(size, self.segment.end, &Corruption::Missing))
+        Some(Hole { may_be_gap, ..self.hole_until(size, self.segment.end, &Corruption::Missing) })
     }
 
     async fn skip_hole(&mut self, cause: &Corruption) -> Hole {
@@ -286,6 +292,7 @@ impl<E: Env> SegmentVerifier<E> {
             has_valid_headers: false,
             may_be_sent: false,
             is_gap: false,
+            may_be_gap: false,
             cause: cause.to_string(),
         };
         self.resume(position, offset);

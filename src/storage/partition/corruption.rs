@@ -242,6 +242,19 @@ impl Partition {
         }
     }
 
+    /// To be called when no other copy has the records that the end of a surveyed segment lacks.
+    /// Returns whether the log has gaps now. What a repair has left for a truncation is no gap.
+    pub fn accept_gap(self: &Arc<Self>, survey: &Survey) -> bool {
+        let mut state = self.lock();
+        let is_accepted = state.check_unchanged_since(survey).is_ok()
+            && state.reported.blocked_truncation.is_none();
+        if is_accepted {
+            state.log.allow_gaps();
+            self.mark_changed(&mut state);
+        }
+        is_accepted
+    }
+
     /// Whether `survey` still describes its segment. This reads only the first hole, which a read
     /// error that has passed, or a restored file, has closed.
     pub async fn is_survey_current(&self, survey: &Survey) -> bool {

@@ -7,9 +7,11 @@ use std::ops::Range;
 use std::pin::Pin;
 use std::time::Duration;
 
+use crate::client::CallError;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::log::patch::{Excerpt, Patch, PatchError, PatchRules};
+use crate::log::verify::Hole;
 use crate::partition::corruption::ReplicaExcerpt;
 use crate::peers::cluster::ClusterView;
 use crate::peers::peer_call::{PeerCall, PeerReply};
@@ -31,6 +33,8 @@ pub(super) struct Sources<'a> {
     sources: Vec<Source>,
     store: &'a StoreReader,
     fetched_bytes: u64,
+    /// A source is down or cannot be read now, so it may have batches that no other one has.
+    is_any_unknown: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,11 +50,15 @@ impl<'a> Sources<'a> {
 
         let mut sources: Vec<Source> = replicas.iter().copied().map(Source::Peer).collect();
         sources.push(Source::Store);
+        sources.retain(|source| *source != Source::Peer(cluster.node));
+
+        let count = sources.len();
         sources.retain(|source| match *source {
-            Source::Peer(peer) => peer != cluster.node && image.active_epoch(peer).is_some(),
+            Source::Peer(peer) => image.active_epoch(peer).is_some(),
             Source::Store => true,
         });
-        Sources { cluster, id, sources, store, fetched_bytes: 0 }
+        let is_any_unknown = sources.len() < count;
+        Sources { cluster, id, sources, store, fetched_bytes: 0, is_any_unknown }
     }
 
     /// The bytes of all answers, also of those that were of no use.
@@ -83,6 +91,18 @@ impl<'a> Sources<'a> {
         Err(refusal)
     }
 
+    /// Whether all sources answer, and cannot fill `hole`.
+    pub async fn all_lack(&mut self, hole: &Hole, rules: &PatchRules) -> bool {
+        let mut patch = Patch::new(hole.clone(), rules);
+        while patch.missing().is_some() {
+            if self.extend(&mut patch, rules).await.is_err() {
+                return !self.is_any_unknown;
+            }
+            patch.take_batches();
+        }
+        false
+    }
+
     /// The other in-sync replicas that know of no damage of their own.
     pub async fn whole_peers(&mut self) -> Vec<NodeId> {
         let image = self.cluster.image();
@@ -107,15 +127,26 @@ impl<'a> Sources<'a> {
             return None;
         }
 
-        let address = self.cluster.address_of(peer)?;
+        let Some(address) = self.cluster.address_of(peer) else {
+            self.is_any_unknown = true;
+            return None;
+        };
         let call = PeerCall::Batches(self.id, offsets);
         match self.cluster.call_peer(&address, "corrupt-batches", call, PEER_WAIT_MAX).await {
             Ok(PeerReply::Batches(reply)) => {
                 self.fetched_bytes += reply.excerpt.batches.len() as u64;
                 Some(reply)
             }
-            Ok(_) => None,
-            Err(_) => {
+            Ok(_) => {
+                self.is_any_unknown = true;
+                None
+            }
+            Err(error) => {
+                // Kafka refuses the call, so waiting for its answer would never end.
+                self.is_any_unknown |= !matches!(
+                    error,
+                    CallError::ErrorResponse { .. } | CallError::Unsupported { .. }
+                );
                 self.sources.retain(|source| *source != Source::Peer(peer));
                 None
             }
@@ -126,6 +157,7 @@ impl<'a> Sources<'a> {
         let reading = (self.store)(self.id, offsets);
         let read = self.cluster.env.clock().timeout(STORE_WAIT_MAX, reading).await;
         if read.is_err() {
+            self.is_any_unknown = true;
             self.sources.retain(|source| *source != Source::Store);
         }
         read.ok()?.inspect(|excerpt| self.fetched_bytes += excerpt.batches.len() as u64)

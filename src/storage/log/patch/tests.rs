@@ -37,6 +37,7 @@ fn patch(damaged_batches: u64, rules: &PatchRules) -> Patch {
         has_valid_headers: false,
         may_be_sent: false,
         is_gap: false,
+        may_be_gap: false,
         cause: String::new(),
     };
     Patch::new(hole, rules)

@@ -21,6 +21,8 @@ const RECORDS: usize = 70;
 const SCRUBBED: (&str, &str) = ("log.scrub.interval.ms", "500");
 const PROMPT_DELETION: (&str, &str) = ("log.segment.delete.delay.ms", "0");
 const PATIENT_LEADER: (&str, &str) = ("replica.lag.time.max.ms", "3600000");
+const SHORT_SEGMENTS: [(&str, &str); 2] =
+    [("log.index.size.max.bytes", "24"), ("log.index.interval.bytes", "1")];
 
 /// A cluster with the topic `old`, which has ten batches.
 struct Written {
@@ -363,11 +365,61 @@ fn the_gaps_of_a_formerly_compacted_topic_are_read_and_copied() {
     });
 }
 
+/// Leaves no index that names the batch. Returns how many batches the segment keeps.
+fn remove_last_batch_of_first_segment(disk: &MemoryDisk) -> usize {
+    let mut batches = Batch::split_all(disk.contents(Path::new(OLD)).unwrap().into()).unwrap();
+    batches.pop();
+    disk.put(Path::new(OLD), batches.iter().flat_map(Batch::to_bytes).collect());
+    for ending in ["index", "timeindex"] {
+        disk.remove(&Path::new(OLD).with_extension(ending)).unwrap();
+    }
+    batches.len()
+}
+
+#[test]
+fn a_gap_between_segments_that_all_replicas_have_is_no_damage() {
+    run(async {
+        for replicas in [&[1][..], &[1, 2]] {
+            let mut test = Written::on(replicas, &SHORT_SEGMENTS).await;
+            let mut disks = Vec::new();
+            for id in 1..=replicas.len() {
+                disks.push(test.cluster.stop(id).await);
+            }
+
+            let mut removed = 0;
+            for (id, disk) in (1..).zip(disks) {
+                removed = remove_last_batch_of_first_segment(&disk);
+                test.cluster.start_node(id, disk);
+            }
+            test.writer.written.remove(removed);
+
+            let read = timeout(PATIENCE, test.cluster.read(&test.old, 9)).await;
+            assert_eq!(read.expect("all are served"), test.writer.written);
+        }
+    });
+}
+
+#[test]
+fn a_gap_between_segments_is_filled_by_a_peer_that_was_away() {
+    run(async {
+        let options = [&SHORT_SEGMENTS[..], &[SCRUBBED]].concat();
+        let mut test = Written::on(&[1, 2], &options).await;
+        let damaged = test.cluster.stop(1).await;
+        let away = test.cluster.stop(2).await;
+
+        remove_last_batch_of_first_segment(&damaged);
+        test.cluster.start_node(1, damaged);
+        sleep(Duration::from_secs(10)).await;
+        test.cluster.start_node(2, away);
+
+        wait_until("the batch is back", || test.segment(1) == test.intact).await;
+    });
+}
+
 #[test]
 fn the_oldest_segments_come_back_after_an_operator_has_removed_them() {
     run(async {
-        let options = [("log.index.size.max.bytes", "24"), ("log.index.interval.bytes", "1")];
-        let mut test = Written::on(&[1, 2, 3], &options).await;
+        let mut test = Written::on(&[1, 2, 3], &SHORT_SEGMENTS).await;
         let disk = test.cluster.stop(1).await;
 
         let dir = Path::new(OLD).parent().unwrap();
