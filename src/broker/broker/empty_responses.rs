@@ -1,4 +1,4 @@
-//! Paces the responses without records to consumers of many partitions. Pure.
+//! Paces the responses without records to consumers of many partitions.
 //!
 //! A consumer without a fetch session names all its partitions in each fetch, and asks again as
 //! soon as it is answered. Thousands of idle ones would take all cores. So their empty responses
