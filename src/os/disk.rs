@@ -239,14 +239,14 @@ impl File for TokioFile {
     fn set_len(&self, len: u64) -> io::Result<()> {
         let descriptor = self.0.descriptor_to_write()?;
         let outcome = self.0.call(|| descriptor.set_len(len));
-        self.0.wrote(descriptor);
+        self.0.wrote(descriptor, None);
         outcome
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
         let descriptor = self.0.descriptor_to_write()?;
         let allocated = self.0.call(|| self.system().allocate(&descriptor, len));
-        self.0.wrote(descriptor);
+        self.0.wrote(descriptor, None);
         match allocated {
             Err(error) if error.kind() == io::ErrorKind::Unsupported => write_zeroes(self, len),
             allocated => allocated,
@@ -256,7 +256,8 @@ impl File for TokioFile {
     fn write_at(&self, at: u64, parts: &[IoSlice<'_>]) -> io::Result<()> {
         let descriptor = self.0.descriptor_to_write()?;
         let outcome = self.0.call(|| write_all(&descriptor, at, parts));
-        self.0.wrote(descriptor);
+        let len: u64 = parts.iter().map(|part| part.len() as u64).sum();
+        self.0.wrote(descriptor, Some(at..at.saturating_add(len)));
         outcome
     }
 
@@ -274,18 +275,24 @@ impl File for TokioFile {
         let len_max = u32::try_from(remaining).map_or(len_max, |remaining| remaining.min(len_max));
         let mut bytes = BytesMut::with_capacity(len_max as usize);
         let system = self.system();
-        let waits = !fill(system, &descriptor, at, len_max, &mut bytes, Source::Cache)?;
-        if !waits {
-            return Ok(bytes.freeze());
+        let mut is_whole = fill(system, &descriptor, at, len_max, &mut bytes, Source::Cache)?;
+
+        let permits = self.0.permits();
+        while !is_whole {
+            let read_len = bytes.len() as u32;
+            let piece = permits.bulk.take((len_max - read_len).into()).await;
+            let len = piece.as_ref().map_or(len_max, |piece| read_len + piece.bytes() as u32);
+
+            let descriptor = descriptor.clone();
+            let read = move || {
+                let _under_way = piece;
+                fill(system, &descriptor, at, len, &mut bytes, Source::Device).map(|_| bytes)
+            };
+            bytes = permits.reads.run(read).await?;
+            // The file may have been truncated meanwhile.
+            is_whole = len == len_max || bytes.len() < len as usize;
         }
-        self.0
-            .permits()
-            .reads
-            .run(move || {
-                fill(system, &descriptor, at, len_max, &mut bytes, Source::Device)?;
-                Ok(bytes.freeze())
-            })
-            .await
+        Ok(bytes.freeze())
     }
 
     fn drop_cache(&self) -> io::Result<()> {
@@ -302,6 +309,18 @@ impl File for TokioFile {
 
     async fn sync(&self) -> io::Result<()> {
         self.0.sync().await
+    }
+
+    async fn sync_ahead_of_bulk(&self) -> io::Result<()> {
+        self.0.permits().bulk.run_small_sync(self.0.sync()).await
+    }
+
+    fn needs_write_out(&self) -> bool {
+        self.0.needs_write_out()
+    }
+
+    async fn write_out(&self) {
+        self.0.write_out().await;
     }
 }
 
@@ -440,6 +459,26 @@ mod tests {
         file.sync().await.unwrap();
         file.drop_cache().unwrap();
         assert_eq!(file.read_at(0, line.len() as u32).await.unwrap(), line);
+    }
+
+    #[tokio::test]
+    async fn beside_small_syncs_a_large_file_is_written_and_read_in_pieces() {
+        let (disk, dir) = disk();
+        let [journal, file] =
+            ["journal", "log"].map(|name| disk.open(&dir.path().join(name), Open::New).unwrap());
+        let lines: String = (0..400_000).map(|line| format!("{line}\n")).collect();
+        write(&file, 0, &lines);
+        assert!(!file.needs_write_out(), "the disk has nothing else to do");
+
+        write(&journal, 0, "a small append");
+        journal.sync_ahead_of_bulk().await.unwrap();
+        assert!(file.needs_write_out() && !journal.needs_write_out());
+        file.write_out().await;
+        assert!(!file.needs_write_out());
+
+        file.sync().await.unwrap();
+        file.drop_cache().unwrap();
+        assert!(file.read_at(7, u32::MAX).await.unwrap() == lines[7..]);
     }
 
     #[test]

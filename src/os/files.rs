@@ -20,24 +20,27 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsStr;
 use std::fs;
 use std::io;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock, RwLock, RwLockWriteGuard, Weak};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use rustix::io::Errno;
 use tokio::runtime;
 
 use self::eviction::Pressure;
+use self::write_out::Unsent;
 use super::blocking::BlockingCalls;
+use super::bulk::BulkBudget;
 use super::permits::Permits;
 use super::sys::System;
 use super::{WorkerThreads, offload};
 use crate::env::disk::Open;
 
 mod eviction;
+mod write_out;
 
 /// A reader that catches up needs the same two files for each fetch. So the latest ones stay open.
 const RECENT_MAX: usize = 64;
@@ -46,10 +49,6 @@ const RECENT_MAX: usize = 64;
 /// informs the device, each sync of a log then waits for up to 100 ms. Smaller ones may cut a large page, whose
 /// rest the kernel then fills with zeroes, even if a socket still has to send it.
 const FREED_BYTES: u64 = 2 << 20;
-/// After each step the device needs time for what it was informed of, and nothing tells how much. But where
-/// less than a quarter of the disk is free, new records may need the space sooner.
-const FREE_PAUSE_MIN: Duration = Duration::from_millis(16);
-const SCARCE_PARTS: u64 = 4;
 
 pub struct Files {
     pub(super) system: &'static dyn System,
@@ -163,6 +162,7 @@ struct State {
     /// The same for writes that were unsynced when the descriptor was taken away. Only a sync of the whole
     /// device can make them durable safely.
     epoch_unseen: u64,
+    unsent: Unsent,
 }
 
 impl Files {
@@ -213,6 +213,7 @@ impl Files {
                 writes_synced: 0,
                 epoch_written: 0,
                 epoch_unseen: 0,
+                unsent: Unsent::default(),
             };
             let handle = Arc::new(Handle {
                 files: self.clone(),
@@ -298,12 +299,13 @@ impl Files {
     /// As `remove`, for a large file.
     pub async fn discard(self: &Arc<Files>, path: &Path) -> io::Result<()> {
         let (files, root, path) = (self.clone(), self.root_above(path), path.to_owned());
+        let budget = self.permits(root.as_deref()).bulk.clone();
         let discard = move || {
             let file = fs::File::options().write(true).open(&path);
             let is_open = files.remove(&path, |path| fs::remove_file(path))?;
             match file {
                 // With another link the file is still somebody's backup.
-                Ok(file) if !is_open && is_removed(&file) => free(&file),
+                Ok(file) if !is_open && is_removed(&file) => free(&file, &budget),
                 _ => Ok(()),
             }
         };
@@ -547,11 +549,18 @@ impl Handle {
 
     /// To be called after each write through `descriptor`, also after a failed one, which may have written
     /// a part.
-    pub fn wrote(self: &Arc<Handle>, descriptor: Arc<fs::File>) {
+    pub fn wrote(self: &Arc<Handle>, descriptor: Arc<fs::File>, bytes: Option<Range<u64>>) {
         let mut state = self.state();
         state.writes += 1;
         // Read after the write: a sync of all that began before it ended has an older epoch.
-        state.epoch_written = self.device.epoch.load(Ordering::SeqCst);
+        let epoch = self.device.epoch.load(Ordering::SeqCst);
+        if std::mem::replace(&mut state.epoch_written, epoch) != epoch {
+            state.unsent.take();
+        }
+        if let Some(bytes) = bytes {
+            state.unsent.add(bytes);
+        }
+
         if state.descriptor.is_none() {
             // The descriptor was taken away during the write.
             state.descriptor = Some(descriptor);
@@ -563,7 +572,8 @@ impl Handle {
     /// Makes the writes so far durable.
     pub async fn sync(self: &Arc<Handle>) -> io::Result<()> {
         let (writes, is_unseen) = {
-            let state = self.state();
+            let mut state = self.state();
+            state.unsent.take();
             let epoch_synced = self.device.epoch_synced.load(Ordering::SeqCst);
             (state.writes, state.epoch_unseen > epoch_synced)
         };
@@ -682,16 +692,15 @@ fn may_not_write(error: &io::Error) -> bool {
 
 /// Frees the space of an unused file in small steps. For a whole GB at once the file system would be busy
 /// for a third of a second, or much longer if it also informs the device, and all syncs would wait.
-fn free(file: &fs::File) -> io::Result<()> {
+fn free(file: &fs::File, budget: &BulkBudget) -> io::Result<()> {
     let mut len = file.metadata()?.len();
-    let disk = rustix::fs::fstatvfs(file)?;
-    let is_scarce = disk.f_bavail.saturating_mul(SCARCE_PARTS) < disk.f_blocks;
-    let pause_min = if is_scarce { Duration::ZERO } else { FREE_PAUSE_MIN };
     while len > 0 {
-        len = (len - 1) / FREED_BYTES * FREED_BYTES;
+        let freed = (len - 1) % FREED_BYTES + 1;
+        len -= freed;
+
         let began = Instant::now();
         file.set_len(len)?;
-        std::thread::sleep((2 * began.elapsed()).max(pause_min));
+        std::thread::sleep((2 * began.elapsed()).max(budget.pause_after_freeing(freed)));
     }
     Ok(())
 }
@@ -707,6 +716,8 @@ fn is_no_descriptor(error: &io::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[tokio::test]

@@ -15,7 +15,7 @@
 //! 1. This file builds the runtime, and the threads for long work.
 //! 2. `disk` reads and writes the page cache. `files` bounds the open files, and `permits` the
 //!    threads of one log directory. `blocking` and `spare_worker` keep a worker free while writes
-//!    block.
+//!    block. `bulk` keeps the device's queue short for small syncs.
 //! 3. `net` opens sockets, with `resolver` for names. `halves` has the two directions of a
 //!    connection, `tls` encrypts them, and `send` passes a file to a socket without a copy.
 //! 4. `store` has the object stores of three clouds, and one in a directory.
@@ -60,6 +60,7 @@ use crate::env::store::{Store, StoreError, StoreOptions};
 use crate::env::{Env, Task};
 
 mod blocking;
+mod bulk;
 mod calls;
 pub mod clock;
 pub mod disk;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
+use super::bulk::BulkBudget;
 use super::calls::Calls;
 use super::offload;
 use crate::env::disk::SleepingCalls;
@@ -13,11 +14,13 @@ const THREADS_MAX: usize = 32;
 
 /// Each kind of call has its own, so that the sync of a file waits for no slower kind.
 pub(super) struct Permits {
+    /// Also for pieces of large writes, which share `bulk` with them.
     pub reads: Threads,
     pub syncs: Threads,
     pub file_system: Threads,
     /// These run on the caller's thread, and need no permit.
     pub blocking: Calls,
+    pub bulk: Arc<BulkBudget>,
 }
 
 pub(super) struct Threads {
@@ -39,6 +42,7 @@ impl Permits {
             syncs: threads(descriptors / 4),
             file_system: threads(4),
             blocking: Calls::new(),
+            bulk: BulkBudget::new(),
         }
     }
 

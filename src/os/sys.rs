@@ -82,6 +82,10 @@ pub unsafe trait System: Sync {
     /// Drops the synced pages of these bytes, or of the whole file, from the cache, if the system can.
     fn drop_pages(&self, file: &File, bytes: Option<Range<u64>>) -> io::Result<()>;
 
+    /// Writes these bytes of the page cache to the device, and waits for that, if the system can.
+    /// They are not durable yet. A failed write-back is reported to `file`, and then not again.
+    fn write_out(&self, file: &File, bytes: Range<u64>) -> io::Result<()>;
+
     /// Whether one `syncfs` may replace the fsync of each file in the file system of `root`.
     fn honours_syncfs(&self, root: &File) -> bool;
 

@@ -156,6 +156,26 @@ pub trait File: Clone + Send + Sync + 'static {
 
     /// Data and length (fdatasync).
     fn sync(&self) -> impl Future<Output = io::Result<()>> + Send;
+
+    /// As `sync`, for a few bytes that clients wait for. While such syncs come, cold reads,
+    /// removals and `write_out` in the same log directory keep the device's queue short.
+    #[doc(hidden)]
+    fn sync_ahead_of_bulk(&self) -> impl Future<Output = io::Result<()>> + Send {
+        self.sync()
+    }
+
+    /// Whether a `sync` would write so much at once that it delays a `sync_ahead_of_bulk`.
+    #[doc(hidden)]
+    fn needs_write_out(&self) -> bool {
+        false
+    }
+
+    /// Sends such bytes to the device in pieces, so that the next `sync` has little to write. It
+    /// makes nothing durable, and that `sync` still learns of each failure.
+    #[doc(hidden)]
+    fn write_out(&self) -> impl Future<Output = ()> + Send {
+        async {}
+    }
 }
 
 /// Takes a lock under which others write to `disk`.

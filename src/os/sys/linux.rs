@@ -126,6 +126,18 @@ unsafe impl System for Linux {
         Ok(rustix::fs::fadvise(file, start, len.flatten(), Advice::DontNeed)?)
     }
 
+    fn write_out(&self, file: &File, bytes: Range<u64>) -> io::Result<()> {
+        let start = i64::try_from(bytes.start).map_err(io::Error::other)?;
+        let len = i64::try_from(bytes.end - bytes.start).map_err(io::Error::other)?;
+        let flags = libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+
+        // SAFETY: `file` is open, and the call touches no memory of the process.
+        match unsafe { libc::sync_file_range(file.as_raw_fd(), start, len, flags) } {
+            0 => Ok(()),
+            _ => Err(io::Error::last_os_error()),
+        }
+    }
+
     fn honours_syncfs(&self, root: &File) -> bool {
         syncfs::honours_syncfs(root)
     }

@@ -73,6 +73,10 @@ unsafe impl System for Portable {
         Ok(())
     }
 
+    fn write_out(&self, _file: &File, _bytes: Range<u64>) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     fn honours_syncfs(&self, _root: &File) -> bool {
         false
     }

@@ -164,6 +164,18 @@ impl File for DynFile {
     fn sync(&self) -> impl Future<Output = io::Result<()>> + Send {
         self.0.sync()
     }
+
+    fn sync_ahead_of_bulk(&self) -> impl Future<Output = io::Result<()>> + Send {
+        self.0.sync_ahead_of_bulk()
+    }
+
+    fn needs_write_out(&self) -> bool {
+        self.0.needs_write_out()
+    }
+
+    fn write_out(&self) -> impl Future<Output = ()> + Send {
+        self.0.write_out()
+    }
 }
 
 trait DiskObject: Send + Sync {
@@ -287,6 +299,9 @@ trait FileObject: Any + Send + Sync {
     fn drop_cache(&self) -> io::Result<()>;
     fn evict(&self, bytes: Range<u64>);
     fn sync(&self) -> Boxed<'_, io::Result<()>>;
+    fn sync_ahead_of_bulk(&self) -> Boxed<'_, io::Result<()>>;
+    fn needs_write_out(&self) -> bool;
+    fn write_out(&self) -> Boxed<'_, ()>;
 }
 
 impl<F: File> FileObject for Erased<F> {
@@ -328,5 +343,17 @@ impl<F: File> FileObject for Erased<F> {
 
     fn sync(&self) -> Boxed<'_, io::Result<()>> {
         Box::pin(self.0.sync())
+    }
+
+    fn sync_ahead_of_bulk(&self) -> Boxed<'_, io::Result<()>> {
+        Box::pin(self.0.sync_ahead_of_bulk())
+    }
+
+    fn needs_write_out(&self) -> bool {
+        self.0.needs_write_out()
+    }
+
+    fn write_out(&self) -> Boxed<'_, ()> {
+        Box::pin(self.0.write_out())
     }
 }
