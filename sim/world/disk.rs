@@ -48,6 +48,8 @@ const READ_WAITS: f64 = 0.01;
 
 /// How often a read that may be short is.
 const SHORT_READ: f64 = 0.02;
+/// The share of the flushes in place that first wait for the budget of bulk work.
+const WRITES_OUT: f64 = 0.05;
 
 /// Shared by the files of all disk reserves, which are megabytes on each node.
 static ZEROES: [u8; 512 << 10] = [0; 512 << 10];
@@ -730,6 +732,14 @@ impl File for SimFile {
         if let Ok(mut state) = self.disk().state_if_alive() {
             state.volume.make_cold(self.handle.ino);
         }
+    }
+
+    fn needs_write_out(&self) -> bool {
+        self.disk().state_if_alive().is_ok_and(|mut state| state.prng.happens(WRITES_OUT))
+    }
+
+    async fn write_out(&self) {
+        _ = self.disk().wait_for_device(|latency| &latency.read_micros).await;
     }
 
     async fn sync(&self) -> io::Result<()> {

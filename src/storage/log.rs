@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::env::disk::File;
 use crate::env::{Branches, Env, FileOf};
 use crate::log::checkpoint::{
     CompletedCheckpoint, LEADER_EPOCH_FILE, LogCheckpoint, PendingCheckpoint,
@@ -384,6 +385,11 @@ impl<E: Env> Log<E> {
             copy,
             end,
         })
+    }
+
+    /// The active segment, if its next sync would write so much that it delays small ones.
+    pub(crate) fn bulk_to_write(&self) -> Option<FileOf<E>> {
+        self.segments.active().log_if_open().filter(|file| file.needs_write_out()).cloned()
     }
 
     /// For a log that is flushed no more: adds the segments whose records are in the journal. Their

@@ -461,6 +461,10 @@ impl Flushable for Partition {
         state.log.begin_small_flush()
     }
 
+    fn bulk_to_write(&self) -> Option<DynFile> {
+        self.lock_if_unpacked()?.log.bulk_to_write()
+    }
+
     fn begin_flush(&self, batch: &mut FlushBatch<DynFile>) -> Option<Offset> {
         let mut state = self.lock();
         // After the deletion another log may use the same directory name.

@@ -68,6 +68,11 @@ pub trait Flushable: Send + Sync + 'static {
         Unflushed::InPlace
     }
 
+    /// The active segment, if it needs a `write_out`. The metadata log never waits for one.
+    fn bulk_to_write(&self) -> Option<DynFile> {
+        None
+    }
+
     /// Adds the files and directories that hold unsynced bytes, and answers the end that is durable once
     /// they are synced. `None` if the log need not be told.
     fn begin_flush(&self, batch: &mut FlushBatch<DynFile>) -> Option<Offset>;

@@ -81,6 +81,7 @@ impl<F: File> FlushBatch<F> {
             disk.sync_all(dir).await?;
         }
         for file in &self.files {
+            file.write_out().await;
             file.sync().await?;
         }
         for directory in &self.directories {

@@ -1,4 +1,7 @@
 //! Flushes that sync the files of a log. Each log has a flush of its own, unless many are waiting.
+//!
+//! While small appends come, a log with much to sync first writes that out within the directory's
+//! budget for bulk work. It takes none of the flushes' tasks meanwhile, so no small log waits for it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -6,6 +9,7 @@ use std::sync::Arc;
 use super::{FLUSHING, Flushable, Phase, Shared, WRITE_BACK};
 use crate::directory::batch_sync::{SYNCED_TOGETHER_MIN, sync_batch};
 use crate::env::Env;
+use crate::env::disk::File;
 use crate::log::flush_batch::FlushBatch;
 
 /// The flushes that run side by side. The metadata log does not wait for one of them to end.
@@ -16,17 +20,36 @@ pub(super) struct InPlaceQueue {
     /// Logs wait only while all tasks are busy.
     waiting: VecDeque<Arc<dyn Flushable>>,
     tasks: usize,
+    /// The logs that are in a `write_out`, and will be synced afterwards.
+    writing_out: usize,
 }
 
 impl InPlaceQueue {
     pub fn is_idle(&self) -> bool {
-        self.tasks == 0
+        self.tasks == 0 && self.writing_out == 0
     }
 }
 
 impl Shared {
     /// `log` has the flag `FLUSHING`, and its flush has not begun.
     pub(super) fn flush_in_place(self: &Arc<Self>, log: Arc<dyn Flushable>) {
+        let Some(file) = log.bulk_to_write() else { return self.sync_in_place(log) };
+        self.queue().in_place.writing_out += 1;
+
+        let shared = self.clone();
+        self.env.spawn("write-out", async move {
+            file.write_out().await;
+            shared.sync_in_place(log);
+
+            let mut queue = shared.queue();
+            queue.in_place.writing_out -= 1;
+            if queue.phase == Phase::Draining {
+                shared.work.notify_one();
+            }
+        });
+    }
+
+    fn sync_in_place(self: &Arc<Self>, log: Arc<dyn Flushable>) {
         let is_partition = log.journal_id().is_some();
         let mut queue = self.queue();
         if is_partition && !std::mem::replace(&mut queue.wants_journal, true) {
@@ -71,7 +94,7 @@ impl Shared {
     /// The logs for the next flush of a task. Without any, the task must end.
     fn take_waiting(&self) -> Vec<Arc<dyn Flushable>> {
         let mut queue = self.queue();
-        let InPlaceQueue { waiting, tasks } = &mut queue.in_place;
+        let InPlaceQueue { waiting, tasks, .. } = &mut queue.in_place;
         if waiting.len() >= SYNCED_TOGETHER_MIN {
             return std::mem::take(waiting).into();
         }

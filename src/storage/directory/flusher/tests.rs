@@ -24,7 +24,7 @@ struct FakeState {
     /// One permit for each sync.
     permits: Semaphore,
     fails: AtomicBool,
-    /// The same for the file "slow", which needs both.
+    /// The same for the file "slow", which needs both, and for each `write_out`.
     slow_permits: Semaphore,
 }
 
@@ -108,6 +108,12 @@ impl File for FakeFile {
     async fn sync(&self) -> io::Result<()> {
         self.0.sync(self.1.clone()).await
     }
+    fn needs_write_out(&self) -> bool {
+        self.1 == "bulk"
+    }
+    async fn write_out(&self) {
+        self.0.0.slow_permits.acquire().await.unwrap().forget();
+    }
 }
 
 /// A log that is appended to by counting.
@@ -180,6 +186,10 @@ impl Flushable for Member {
         let copy = AppendedBytes { position: 1, follows, bytes: vec![0] };
         let dir = Path::new("/data/t-0").into();
         Unflushed::Small(SmallFlush { dir, segment: Offset(0), file: self.file.clone(), copy, end })
+    }
+
+    fn bulk_to_write(&self) -> Option<DynFile> {
+        self.file.needs_write_out().then(|| self.file.clone())
     }
 
     fn begin_flush(&self, round: &mut FlushBatch<DynFile>) -> Option<Offset> {
@@ -318,6 +328,25 @@ async fn a_slow_flush_holds_up_only_its_own_logs() {
 
     env.disk().0.slow_permits.add_permits(2);
     slow.durable(Offset(3)).await;
+}
+
+#[tokio::test]
+async fn logs_that_wait_for_the_bulk_budget_hold_up_no_other_and_are_synced_before_the_end() {
+    let (env, flusher) = with_journal().await;
+    let [quick, bulk @ ..] = partitions(&env, ["bulk"; 21], Size::Large);
+    let [quick_file] = members(&env, ["quick"]);
+    let quick = Arc::new(Member { id: quick.id, ..Arc::into_inner(quick_file).unwrap() });
+    bulk.iter().chain([&quick]).for_each(|log| _ = log.append(&flusher).unwrap());
+    settle().await;
+    assert_eq!(synced(&env), ["quick"]);
+
+    let closing = tokio::spawn(async move { flusher.close().await });
+    settle().await;
+    assert!(!closing.is_finished());
+
+    env.disk().0.slow_permits.add_permits(FOREVER);
+    closing.await.unwrap().unwrap();
+    assert!(bulk.iter().all(|log| log.state.lock().unwrap().durable_end == Offset(1)));
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@
 //! While the journal has no room, or does not exist, all logs sync in place. That slows appends
 //! down, and loses nothing.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,8 +15,10 @@ use crate::directory::journal::live_logs::LiveLogs;
 use crate::directory::reserve::ReserveUse;
 use crate::env::Env;
 use crate::env::clock::Clock;
-use crate::env::disk::Disk;
+use crate::env::disk::{Disk, File};
+use crate::env::erased::disk::DynFile;
 use crate::log::checkpoint::SYNCED_AT_ONCE;
+use crate::log::parallel::try_each;
 use crate::types::Instant;
 use crate::types::bound::Bound;
 
@@ -69,6 +72,8 @@ impl Flusher {
 
     /// Returns when all that `logs` had in the journal is synced in place.
     pub(crate) async fn write_back(&self, logs: &[Arc<dyn Flushable>]) -> Outcome {
+        write_out(logs).await;
+
         for log in logs {
             log.flush_flags().set(WRITE_BACK);
             self.shared.request(log.clone())?;
@@ -206,4 +211,15 @@ impl Flusher {
     fn is_running(&self) -> bool {
         self.offline().is_none() && self.shared.queue().phase == Phase::Running
     }
+}
+
+/// Writes the bulk of `logs` while their appends still go to the journal. Appends wait for the sync
+/// that follows, which then is short.
+async fn write_out(logs: &[Arc<dyn Flushable>]) {
+    let files: Vec<_> = logs.iter().filter_map(|log| log.bulk_to_write()).collect();
+    let write = async |file: &DynFile| {
+        file.write_out().await;
+        Ok::<(), Infallible>(())
+    };
+    let Ok(_) = try_each(&files, write).await;
 }

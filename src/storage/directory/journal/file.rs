@@ -86,7 +86,7 @@ impl JournalFile {
             write_zeros(&self.file, end, file_bytes).map_err(WriteError::of_write)?;
         }
 
-        self.file.sync().await.map_err(WriteError::of_sync)?;
+        self.file.sync_ahead_of_bulk().await.map_err(WriteError::of_sync)?;
         self.end = end;
         self.header.file_bytes = file_bytes;
         Ok(())

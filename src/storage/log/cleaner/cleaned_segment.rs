@@ -111,6 +111,7 @@ impl<E: Env> CleanedSegment<E> {
         self.removed_last = removed_last;
         self.unsynced_bytes += bytes.len() as u64;
         if self.env.reaches(Bound::UnsyncedCleanedBytes, self.unsynced_bytes as usize) {
+            self.log.write_out().await;
             self.log.sync().await.map_err(WriteError::of_sync)?;
             self.unsynced_bytes = 0;
         }
@@ -174,6 +175,7 @@ impl<E: Env> CleanedSegment<E> {
             files.push(write(FileKind::TxnIndex, &entries).map_err(WriteError::of_write)?);
         }
         for file in files {
+            file.write_out().await;
             file.sync().await.map_err(WriteError::of_sync)?;
         }
         // The names must be durable before the files are renamed again, because a start decides by them.
