@@ -113,7 +113,8 @@ impl Stop {
     }
 
     /// A damaged replica stays in the ISR, and the stop may take the last intact copy away. The
-    /// node's own damage does not count, because its remedy may need the stop.
+    /// node's own damage does not count, because its remedy may need the stop. Nor does damage in
+    /// partitions of which the node has no replica.
     async fn of_damage(self, admin: &Admin, survey: &Survey) -> Vec<Trouble> {
         let is_broker = cluster::active(&survey.brokers).any(|broker| broker == self.node);
         let others = Vec::from_iter(survey.up().filter(|broker| is_broker && *broker != self.node));
@@ -121,6 +122,8 @@ impl Stop {
         let mut found = Vec::new();
         for (broker, report) in reports(admin, &others).await {
             match report {
+                Ok(Some(Report { repair_sources: Some(sources), .. }))
+                    if !sources.contains(&self.node) => {}
                 Ok(report) => {
                     let troubles = report.unwrap_or_default().troubles.into_iter();
                     let damage = troubles.filter(|trouble| trouble.kind == Kind::ReplicaDamaged);

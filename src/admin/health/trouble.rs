@@ -80,6 +80,9 @@ pub struct Report {
     pub unlisted_controllers: BTreeSet<i32>,
     /// The node has its voters from the metadata log or from the leader, and not from its options.
     pub learns_voters: bool,
+    /// The brokers with a replica of a partition that is damaged on this broker. `None` from an
+    /// earlier release.
+    pub repair_sources: Option<BTreeSet<i32>>,
 }
 
 /// Numbers of partitions.

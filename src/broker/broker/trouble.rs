@@ -42,12 +42,18 @@ fn examine(broker: &Broker) -> Report {
     let storage = &broker.storage;
     let mut report = of_disks(storage);
 
-    let mut damaged = Vec::from_iter(broker.batch_repair.unrepaired());
-    damaged.extend(
-        storage.partitions.damaged().iter().map(|log| format!("{}-{}", log.topic.name, log.index)),
-    );
+    let mut damaged = broker.batch_repair.unrepaired();
+    for log in storage.partitions.damaged() {
+        damaged.insert(log.id(), format!("{}-{}", log.topic.name, log.index));
+    }
+
+    let image = broker.image();
+    let partitions = damaged.keys().filter_map(|(topic, index)| image.partition(*topic, *index));
+    let replicas = partitions.flat_map(|partition| &partition.replicas);
+    report.repair_sources = Some(replicas.map(|node| node.0).collect());
+
     for (kind, what, names) in [
-        (Kind::ReplicaDamaged, "with a damaged replica", damaged),
+        (Kind::ReplicaDamaged, "with a damaged replica", damaged.into_values().collect()),
         (Kind::CompactionFailing, "that cannot be compacted", storage.uncleanable()),
         (
             Kind::TransactionBlocked,

@@ -7,7 +7,7 @@
 //!
 //! **Invariant.** The replica stays in the ISR, and gives up no batch before it has a whole copy.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use crate::partition::repair::{RepairError, SegmentRepair};
 use crate::peers::cluster::ClusterView;
 use crate::storage::Storage;
 use crate::storage::replicas::HostedPartition;
-use crate::types::Instant;
+use crate::types::{Instant, TopicIdPartition};
 
 mod hand_over;
 mod recopy;
@@ -62,9 +62,9 @@ impl BatchRepair {
         }
     }
 
-    /// The names of the partitions with damage that cannot be repaired now.
-    pub fn unrepaired(&self) -> BTreeSet<String> {
-        self.unrepaired.lock().values().cloned().collect()
+    /// The partitions with damage that cannot be repaired now, and their names.
+    pub fn unrepaired(&self) -> BTreeMap<TopicIdPartition, String> {
+        self.unrepaired.lock().iter().map(|((id, _), name)| (*id, name.clone())).collect()
     }
 
     async fn run(self: Arc<Self>, directory: Arc<LogDirectory>) {

@@ -3,6 +3,10 @@
 use ottla_testkit::memory::Call;
 
 use super::*;
+use crate::admin::Admin;
+use crate::admin::health::stop::Stop;
+use crate::admin::health::trouble::Kind;
+use crate::admin::survey::Survey;
 use crate::directory::journal::{MARKER, generation_of};
 use crate::env::disk::Disk;
 use crate::protocol::records::batch::Batch;
@@ -413,6 +417,24 @@ fn a_gap_between_segments_is_filled_by_a_peer_that_was_away() {
         test.cluster.start_node(2, away);
 
         wait_until("the batch is back", || test.segment(1) == test.intact).await;
+    });
+}
+
+#[test]
+fn lasting_damage_forbids_only_the_stop_of_its_partitions_brokers() {
+    run(async {
+        let test = Written::on(&[1, 2], &[SCRUBBED]).await;
+        test.corrupt(1, 4, RECORDS);
+        test.corrupt(2, 4, RECORDS);
+        sleep(Duration::from_secs(5)).await;
+
+        let admin = Admin::new(&test.cluster.client());
+        for (node, is_forbidden) in [(1, true), (2, true), (3, false)] {
+            let stop = Stop { node, accepts_unreplicated: false };
+            let health = stop.check(&admin, Survey::take(&admin).await.unwrap()).await.unwrap();
+            let mut kinds = health.troubles.iter().map(|trouble| trouble.kind);
+            assert_eq!(kinds.any(|kind| kind == Kind::ReplicaDamaged), is_forbidden, "node {node}");
+        }
     });
 }
 
