@@ -3,6 +3,9 @@
 //!
 //! A compacted log is replaced from its start to a new active segment. Its own later records were
 //! never compacted, so no tombstone or marker is missing for what the peer has kept.
+//!
+//! If the damage blocks a truncation, the peer has other records behind the cut. The copy takes the
+//! replica's own there, because the next leader may call the truncation off.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,6 +15,7 @@ use tokio::sync::OwnedRwLockReadGuard;
 
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::disk::Disk;
 use crate::env::erased::DynEnv;
 use crate::log::cleaner::CleanError;
 use crate::log::cleaner::recopy::Recopy;
@@ -35,6 +39,8 @@ pub struct PartitionRecopy<'a> {
     partition: &'a Arc<Partition>,
     survey: &'a Survey,
     offsets: Range<Offset>,
+    /// The offset of the truncation that waits for the copy.
+    cut: Option<Offset>,
     copy: Recopy<DynEnv>,
     /// How far the source had compacted at its first answer.
     source_cleaned_end: Option<Offset>,
@@ -54,16 +60,19 @@ impl Partition {
         let paused = self.pause_retention().await.ok_or(RepairError::Busy)?;
         let stays = self.hold_directory().ok_or(RepairError::Busy)?;
 
-        // A snapshot may have a transaction open whose marker the source has compacted away.
         let expected = &survey.rules.expected;
+        let cut = self.lock().blocked_truncation();
+        let cut = cut.filter(|cut| expected.has_gaps && *cut == survey.rules.needed_end);
+
+        // A snapshot may have a transaction open whose marker the source has compacted away.
         let (offsets, producers) = if expected.has_gaps {
             self.check_room(self.size_bytes().await?)?;
-            (self.close_all_segments(survey)?, ProducerStates::default())
+            (self.close_all_segments(survey, cut)?, ProducerStates::default())
         } else {
             let reading = self.lock().log.producers_at(survey.base);
             (expected.segment.clone(), reading.await.map_err(CleanError::from)?.producers)
         };
-        self.wait_until_checkpointed(survey, offsets.end).await?;
+        self.wait_until_checkpointed(survey, offsets.end, cut).await?;
 
         let clock = self.env.clock();
         let state = self.lock();
@@ -73,6 +82,7 @@ impl Partition {
             partition: self,
             survey,
             offsets,
+            cut,
             copy: copy.ok_or(RepairError::Busy)?,
             source_cleaned_end: None,
             // The retention counts from the start of a cleaning, which may be under way.
@@ -83,11 +93,16 @@ impl Partition {
     }
 
     /// Returns their offsets.
-    fn close_all_segments(self: &Arc<Self>, survey: &Survey) -> Result<Range<Offset>, RepairError> {
+    fn close_all_segments(
+        self: &Arc<Self>,
+        survey: &Survey,
+        cut: Option<Offset>,
+    ) -> Result<Range<Offset>, RepairError> {
         let mut state = self.lock();
         state.check_unchanged_since(survey)?;
 
-        let is_truncating = state.truncation.is_some() || state.replica.must_truncate();
+        let is_truncating =
+            state.truncation.is_some() || (state.replica.must_truncate() && cut.is_none());
         if !is_truncating {
             let rolled = state.log.roll_for_cleaning(self.env.clock().wall_ms());
             let rolled = rolled.inspect_err(|error| self.take_offline_if_failed(&state, error));
@@ -107,16 +122,24 @@ impl Partition {
         Ok(state.log.start()..end)
     }
 
-    /// Only committed records are the same on all replicas, and recovery must not replay the copy.
+    /// Only committed records are the same on all replicas, and those before the leader's `cut`.
+    /// Recovery must not replay the copy.
     async fn wait_until_checkpointed(
         &self,
         survey: &Survey,
         end: Offset,
+        cut: Option<Offset>,
     ) -> Result<(), RepairError> {
         let is_reached = || {
             let state = self.lock();
-            let reached = state.log.recovery_point().min(state.replica.high_watermark());
-            state.check_unchanged_since(survey).map(|()| end <= reached)
+            state.check_unchanged_since(survey)?;
+
+            // The high watermark stands still from now on, so only a new attempt gets further.
+            let is_shared = cut.is_some() || end <= state.replica.high_watermark();
+            if !is_shared && state.blocked_truncation().is_some() {
+                return Err(RepairError::Busy);
+            }
+            Ok(is_shared && end <= state.log.recovery_point())
         };
 
         let clock = self.env.clock();
@@ -132,9 +155,11 @@ impl Partition {
 }
 
 impl PartitionRecopy<'_> {
-    /// The offsets to ask the source for. `None` if the copy is complete.
+    /// The offsets to ask the source for. `None` if it has given all.
     pub fn missing(&self) -> Option<Range<Offset>> {
-        self.copy.missing()
+        let missing = self.copy.missing()?;
+        let end = self.cut.map_or(missing.end, |cut| cut.min(missing.end));
+        (missing.start < end).then_some(missing.start..end)
     }
 
     /// Appends the answer for the missing offsets. All answers must come from one replica.
@@ -150,6 +175,23 @@ impl PartitionRecopy<'_> {
             return Err(RepairError::Busy);
         }
 
+        self.write(excerpt).await
+    }
+
+    /// Completes the copy with this replica's intact batches behind the cut, if there is one.
+    pub async fn append_divergent(&mut self) -> Result<(), RepairError> {
+        while let Some(missing) = self.copy.missing() {
+            let holes = &self.survey.holes;
+            let excerpt = match holes.iter().find(|hole| hole.offsets.contains(&missing.start)) {
+                Some(hole) => Excerpt { end: hole.offsets.end, ..Excerpt::default() },
+                None => self.partition.read_intact(missing).await.ok_or(RepairError::Busy)?.excerpt,
+            };
+            self.write(excerpt).await?;
+        }
+        Ok(())
+    }
+
+    async fn write(&mut self, excerpt: Excerpt) -> Result<(), RepairError> {
         let end = excerpt.end;
         let batches = self.copy.check(excerpt)?;
         Ok(self.copy.append(&batches, end).await?)
@@ -176,6 +218,13 @@ impl PartitionRecopy<'_> {
         let _alone = partition.hold_segments().await;
         partition.lock().check_unchanged_since(self.survey)?;
         Box::pin(partition.keep_producers(self.offsets.end)).await?;
+
+        // The truncation will replay the copy, which may lack the marker of a transaction that is
+        // open in a snapshot. So it has to begin without producers, as a new replica does.
+        if self.cut.is_some() {
+            let dir = partition.lock().log.remove_snapshots_before(self.offsets.end)?;
+            partition.flusher.check_sync(partition.env.disk().sync_dir(&dir).await)?;
+        }
 
         {
             // The reads that have begun are repeated, and then refused like the later ones.

@@ -34,6 +34,7 @@ impl BatchRepair {
                 let reply = sources.ask_peer(peer, missing.clone()).await;
                 copy.append(reply.ok_or(PatchError::NoCopy(missing.start))?.excerpt).await?;
             }
+            copy.append_divergent().await?;
             self.storage.swap_recopied(hosted, &mut copy).await
         };
 

@@ -4,7 +4,9 @@
 //! Each old base stays the base of a segment, so the producer snapshots stay valid. The transaction
 //! indexes are derived, because the other replica may have other aborted batches left.
 
+use std::io;
 use std::ops::Range;
+use std::path::Path;
 use std::sync::Arc;
 
 use crate::env::Env;
@@ -75,6 +77,17 @@ impl<E: Env> Log<E> {
             complete: Vec::new(),
             now_ms,
         })
+    }
+
+    /// Returns the directory of the log, which the caller syncs.
+    pub(crate) fn remove_snapshots_before(&mut self, end: Offset) -> io::Result<Arc<Path>> {
+        while let Some(&offset) =
+            self.pending_checkpoint.snapshots().first().filter(|at| **at < end)
+        {
+            self.segments.remove_snapshot(offset)?;
+            self.pending_checkpoint.on_snapshots_deleted(&[offset]);
+        }
+        Ok(self.segments.shared_dir())
     }
 }
 

@@ -169,6 +169,33 @@ fn corrupt_tombstone(disk: &MemoryDisk) {
 }
 
 #[test]
+fn a_follower_heals_whose_truncation_needs_a_batch_that_its_peers_have_removed() {
+    run(async {
+        let (mut cluster, topic, mut writer, disks) = compacted_by_peer(&[1, 2], &[]).await;
+
+        // Node 1 has a last batch that the next leader has never got.
+        let disk = cluster.stop(1).await;
+        let mut divergent = batches_of(&disk)[3].to_bytes().to_vec();
+        divergent[..8].copy_from_slice(&4i64.to_be_bytes());
+        let segment = disk.contents(Path::new(SEGMENT)).unwrap();
+        disk.put(Path::new(SEGMENT), [segment, divergent].concat());
+        writer.put(&topic, "c", Some("1")).await;
+
+        // The damage comes after the log is opened, and before it is truncated.
+        let leader = cluster.stop(2).await;
+        cluster.start_node(1, disk);
+        cluster.wait_until_ready().await;
+        assert_eq!(batches_of(&disks[0]).len(), 5);
+        corrupt_tombstone(&disks[0]);
+        cluster.start_node(2, leader);
+
+        wait_for_keys(&disks[0], &["a", "b", "c"]).await;
+        cluster.wait_for_isr(&topic, 2).await;
+        assert!(!disks[0].paths().iter().any(|path| path.to_string_lossy().contains("-stray")));
+    });
+}
+
+#[test]
 fn a_log_is_copied_from_the_second_whole_peer_if_the_first_one_lacks_its_start() {
     run(async {
         // Node 2 is whole, but its retention has removed the start of the log.
