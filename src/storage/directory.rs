@@ -173,14 +173,6 @@ impl LogDirectory {
         }
     }
 
-    pub fn checkpointed_offset(
-        &self,
-        which: OffsetCheckpoint,
-        name: &TopicPartition,
-    ) -> Option<Offset> {
-        self.written().offsets[&which].get(name).copied()
-    }
-
     /// The checkpoint entries of a log that was not opened yet, if it has any.
     pub fn startup_offsets(&self, name: &TopicPartition) -> Option<CheckpointOffsets> {
         let written = self.written();

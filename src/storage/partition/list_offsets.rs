@@ -92,16 +92,6 @@ impl Partition {
         (params.from_consumer && is_current).then_some(gauges)
     }
 
-    /// Always `None`.
-    #[deprecated(note = "a partition knows only its disk: send ListOffsets with the timestamp -5")]
-    pub fn latest_tiered_offset(
-        &self,
-        params: ListOffsetsParams,
-    ) -> Result<Option<ListedOffset>, ListOffsetsError> {
-        self.lock().check_listable(params)?;
-        Ok(None)
-    }
-
     /// The first record with a timestamp of `timestamp_ms` or later.
     pub async fn offset_for_timestamp(
         &self,
@@ -109,14 +99,6 @@ impl Partition {
         params: ListOffsetsParams,
     ) -> Result<Option<ListedOffset>, ListOffsetsError> {
         self.search_by_time(Some(timestamp_ms), params).await
-    }
-
-    /// The first record with the largest timestamp.
-    pub async fn max_timestamp_offset(
-        &self,
-        params: ListOffsetsParams,
-    ) -> Result<Option<ListedOffset>, ListOffsetsError> {
-        self.search_by_time(None, params).await
     }
 
     /// Without a time: the first record with the largest one. It begins again if segments have left meanwhile.

@@ -20,7 +20,7 @@ use crate::log::old_format;
 use crate::log::producer_state::ProducerStates;
 use crate::log::read::{ReadError, ignore_unreadable};
 use crate::log::segment::{ClosedSegment, FileKind, segment_path};
-use crate::log::unopened::UnopenedLog;
+use crate::log::unopened::has_intact_batch_from;
 use crate::log::write_error::is_disk_full;
 use crate::types::{LeaderEpoch, Offset, TopicId};
 
@@ -436,9 +436,9 @@ impl<E: Env> Opening<'_, E> {
             return Ok(());
         }
 
-        let files = UnopenedLog::list(&self.env, self.dir, self.has_gaps());
-        let files = files.map_err(|error| self.io(error))?;
-        match files.has_intact_batch_from(last.base, last.size).await {
+        match has_intact_batch_from(&self.env, self.dir, self.has_gaps(), last.base, last.size)
+            .await
+        {
             Ok(true) => Err(self.damaged_after(last)),
             Ok(false) => Ok(()),
             Err(error) => Err(self.io(error)),
