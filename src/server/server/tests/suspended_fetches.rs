@@ -131,7 +131,7 @@ async fn a_write_overtakes_the_empty_responses_of_fetches_that_expire_together()
 
 #[tokio::test]
 async fn empty_responses_take_turns_and_records_wait_for_none() {
-    // The memory suffices for three fetches, and the others are suspended.
+    // Three fetches keep their memory, and most of a hundred are suspended.
     for consumers in [3, 100] {
         let mut crowd = Crowd::start(consumers - 1, 100).await;
         crowd.world.held.advance(Duration::from_micros(1));
@@ -194,6 +194,8 @@ async fn a_consumer_beyond_the_memory_for_suspended_fetches_gets_its_records_lat
     crowd.write(1).await;
     assert!(reader.fetched().await.is_none());
 
+    // It reads again after half a second, and takes its turn behind the others that do.
     crowd.world.pass(SECOND / 2).await;
+    crowd.world.pass(SECOND / 10).await;
     assert_eq!(reader.fetched_end().await, 1);
 }
