@@ -13,7 +13,7 @@
 //! deleted topic would send thousands of requests a second.
 
 use std::collections::BTreeMap;
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,6 +53,14 @@ const RACKS_SINCE: i16 = 11;
 const UNKNOWN: Offset = Offset(-1);
 const FOLLOWER_WAIT_MIN: Duration = Duration::from_millis(10);
 
+/// When the next batches of so many partitions were too large, a response counts as full. Each
+/// further attempt would search an index, and thousands of partitions may be behind.
+const MISFITS_MAX: usize = 8;
+
+/// How long a higher high watermark waits for records to travel with. A response of its own would
+/// leave the next record without a waiting fetch, and so cost it a second round trip.
+const HIGH_WATERMARK_WAIT: Duration = Duration::from_millis(50);
+
 pub struct FetchLimits {
     pub reader: Reader,
     access: Access,
@@ -64,6 +72,8 @@ pub struct FetchLimits {
     /// This broker.
     leader: NodeId,
     lag_max: Duration,
+    /// Consumers may read followers, and then wait for their high watermarks.
+    has_replica_selector: bool,
     /// Where it fetches ahead of its sync: the end of what is durable there.
     unsynced: BTreeMap<TopicIdPartition, Offset>,
 }
@@ -104,6 +114,7 @@ impl FetchLimits {
                 .map(|it| ((it.topic_id, it.partition), Offset(it.durable_offset)))
                 .collect(),
             lag_max: Duration::from_millis(config.replica_lag_time_max_ms.max(0) as u64),
+            has_replica_selector: config.replica_selector_class == Some(ReplicaSelector::RackAware),
         }
     }
 
@@ -319,8 +330,12 @@ struct FetchRead<'a> {
     available: u64,
     /// The partition whose first batch is complete, however large it is.
     at_least_one: Option<usize>,
+    /// The reads that have found records, of which no batch has fitted.
+    misfits: usize,
     /// Respond without waiting for more bytes.
     is_urgent: bool,
+    /// The high watermark that a follower has sent is too low.
+    has_higher_watermark: bool,
 }
 
 struct ActivePartition {
@@ -458,7 +473,9 @@ impl<'a> FetchRead<'a> {
             bytes: 0,
             available: 0,
             at_least_one: None,
+            misfits: 0,
             is_urgent,
+            has_higher_watermark: false,
         }
     }
 
@@ -483,13 +500,25 @@ impl<'a> FetchRead<'a> {
             indexes.insert(active.place, index);
         }
 
+        let mut watermark_due = None;
         while !self.can_respond() {
+            if self.has_higher_watermark {
+                watermark_due.get_or_insert_with(|| clock.now().after(HIGH_WATERMARK_WAIT));
+            }
+            let watermark_wait = async {
+                match watermark_due {
+                    Some(due) => clock.sleep_until(due).await,
+                    None => pending().await,
+                }
+            };
+
             let changed = tokio::select! {
                 biased;
                 () = &mut expiry => {
                     self.report_expired(begun, clock.now());
                     break;
                 }
+                () = watermark_wait => break,
                 changed = poll_fn(|cx| session.watch.poll(cx)) => changed,
             };
             self.read_changed(ctx, session, &mut indexes, changed).await;
@@ -599,12 +628,14 @@ impl<'a> FetchRead<'a> {
                 }
             }
         };
+        self.misfits += usize::from(params.bytes_max > 0 && served.is_misfit());
         self.limits.redirect_or_hold_back(partition, target, &mut served);
         if params.at_least_one && served.len > 0 {
             self.at_least_one = Some(index);
         }
-        // A follower whose high watermark is too low gets a response at once.
-        self.is_urgent |= !served.is_held_back && served.high_watermark.0 > target.high_watermark;
+        self.has_higher_watermark |=
+            !served.is_held_back && served.high_watermark.0 > target.high_watermark;
+        self.is_urgent |= self.has_higher_watermark && self.limits.has_replica_selector;
         self.bytes += u64::from(served.len);
         self.available += u64::from(served.available);
         self.is_urgent |=

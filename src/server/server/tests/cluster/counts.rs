@@ -53,6 +53,6 @@ fn a_replicated_write_takes_no_lock_of_the_node_and_reads_no_idle_partition() {
         sleep(now().since(began)).await;
         let without = WorkCount::NodeLocks.take();
         assert!(with_writes < without + WRITES / 4, "{with_writes} locks, {without} at rest");
-        assert!(fetched < 8 * WRITES, "{fetched} partitions were read");
+        assert!(fetched < 3 * WRITES, "{fetched} partitions were read, by two followers");
     });
 }
