@@ -38,6 +38,7 @@ pub mod group;
 #[doc(hidden)]
 pub mod login;
 pub mod offsets;
+mod older_brokers;
 pub mod partitioner;
 pub mod pool;
 pub mod producer;
@@ -177,6 +178,7 @@ pub fn check_error_code(code: i16) -> Result<(), CallError> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topic {
     pub name: String,
+    /// If the brokers have no ids, as before Kafka 2.8, this is derived from the name.
     pub id: TopicId,
     /// The leader of each partition, if it has one.
     pub leaders: Vec<Option<NodeId>>,
@@ -274,6 +276,15 @@ impl<E: Env> Client<E> {
     ) -> Boxed<'a, Result<AnyResponse, CallError>> {
         Box::pin(async move {
             let mut connection = self.take_connection(node).await?;
+            if node.is_none()
+                && older_brokers::needs_controller(request.api())
+                && !connection.forwards_to_controller()
+            {
+                self.put_back(node, connection);
+                let controller = self.controller().await?;
+                return self.call_any(Some(controller), request, limit).await;
+            }
+
             let watch = self.watch(node, request.api());
             let answer = tokio::select! {
                 biased;
@@ -284,6 +295,18 @@ impl<E: Env> Client<E> {
             self.put_back(node, connection);
             Ok(answer)
         })
+    }
+
+    /// The broker that is the controller of a cluster with ZooKeeper.
+    async fn controller(&mut self) -> Result<NodeId, CallError> {
+        let request = MetadataRequest { topics: Some(Vec::new()), ..MetadataRequest::default() };
+        let response = self.call(None, &request).await?;
+        self.learn_brokers(&response);
+
+        match response.controller_id {
+            id @ 0.. => Ok(NodeId(id)),
+            _ => Err(CallError::ErrorResponse { code: ErrorCode::NotController }),
+        }
     }
 
     /// The brokers that are known so far, and where they listen.
@@ -400,5 +423,7 @@ pub fn read_topic(topic: &MetadataResponseTopic) -> Result<Topic, CallError> {
         leader_epochs[index] = LeaderEpoch(partition.leader_epoch);
     }
     let name = topic.name.as_ref().ok_or(CallError::IncompleteResponse)?.as_str().to_string();
-    Ok(Topic { name, id: topic.topic_id, leaders, leader_epochs })
+    let has_id = topic.topic_id != TopicId::ZERO;
+    let id = if has_id { topic.topic_id } else { older_brokers::stand_in_id(&name) };
+    Ok(Topic { name, id, leaders, leader_epochs })
 }

@@ -20,6 +20,8 @@ pub trait AnyRequest: Sync {
 
     fn name(&self) -> &'static str;
 
+    fn as_any(&self) -> &dyn Any;
+
     /// The whole frame, with its length.
     fn to_frame(
         &self,
@@ -52,6 +54,10 @@ impl<R: Request> AnyRequest for R {
         R::NAME
     }
 
+    fn as_any(&self) -> &dyn Any {
+        self
+    }
+
     fn to_frame(
         &self,
         version: i16,
@@ -71,6 +77,10 @@ impl AnyResponse {
     /// `None` if it responds to another request.
     pub fn body<R: Request>(&self) -> Option<&R::Response> {
         self.body.downcast_ref()
+    }
+
+    pub(super) fn body_mut<R: Request>(&mut self) -> Option<&mut R::Response> {
+        self.body.downcast_mut()
     }
 
     pub fn into_body<R: Request>(self) -> R::Response {

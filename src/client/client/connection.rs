@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::any_request::{AnyRequest, AnyResponse};
 use super::login::Login;
 use super::security::ClientSecurity;
-use super::{CallError, ClientOptions, check_error_code};
+use super::{CallError, ClientOptions, check_error_code, older_brokers};
 use crate::env::clock::Clock;
 use crate::env::erased::Boxed;
 use crate::env::net::{Conn, Net};
@@ -323,6 +323,12 @@ impl<E: Env> Connection<E> {
         Ok(response.error_code == ErrorCode::RebootstrapRequired.code())
     }
 
+    /// Whether the peer passes changes on to the controller. A broker with ZooKeeper does not, and
+    /// it has no quorum to describe.
+    pub(super) fn forwards_to_controller(&self) -> bool {
+        self.versions.contains_key(&ApiKey::DescribeQuorum)
+    }
+
     /// For an API that the peer serves without advertising it.
     #[doc(hidden)]
     pub fn assume_served(&mut self, api: ApiKey, version: i16) {
@@ -371,9 +377,19 @@ impl<E: Env> Connection<E> {
         &mut self,
         request: &dyn AnyRequest,
     ) -> Result<AnyResponse, CallError> {
-        let sent = self.send_any(request).await?;
+        let older = older_brokers::downgrade(request, self.version(request.api())?);
+        let sent = match &older {
+            Some(older) => self.send_any(&**older),
+            None => self.send_any(request),
+        };
+        let sent = sent.await?;
+
         let frame = self.receive_frame(sent.correlation_id, request.api()).await?;
-        Ok(request.decode_response(frame, sent.version)?)
+        let mut response = request.decode_response(frame, sent.version)?;
+        if let Some(older) = older {
+            older_brokers::upgrade(&*older, &mut response);
+        }
+        Ok(response)
     }
 
     pub(super) fn free_buffer(&mut self) {
@@ -394,7 +410,7 @@ impl<E: Env> Connection<E> {
         &mut self,
         request: &dyn AnyRequest,
     ) -> Result<InFlightRequest<()>, CallError> {
-        let version = self.version(request.api())?;
+        let version = self.version(request.api())?.min(older_brokers::version_max(request));
         let is_idle = self.next_response_id == self.next_correlation_id;
         if let Some(due) =
             self.session.take_if(|it| is_idle && self.env.clock().now() >= it.renew_at)
