@@ -14,7 +14,7 @@ use crate::log::append::AppendError;
 use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::records::batch::{Batch, BatchError};
-use crate::protocol::wire::{self as protocol, Records};
+use crate::protocol::wire::{self as protocol, EncodeError, Records};
 use crate::quorum::control::{self, LogId};
 use crate::quorum::driver::mismatch::Mismatch;
 use crate::quorum::driver::{Replica, Shared, probes};
@@ -94,6 +94,15 @@ impl Shared {
                 message.log_id = log_id;
                 let response =
                     self.call((to.id, &address), "vote", &message, |it| it.error_code).await;
+                if vote.pre_vote && response.as_ref().is_err_and(is_too_old) {
+                    return self.with_replica(|replica, now| {
+                        let Replica { raft, effects, is_closed, .. } = replica;
+                        if !*is_closed {
+                            raft.on_pre_vote_unsupported(to.id, &vote, now, effects);
+                        }
+                    });
+                }
+
                 let response = response.ok().as_ref().and_then(wire::read_vote_response);
                 self.on_response(response, |replica, granted, now| {
                     replica.raft.on_vote_response(to.id, &vote, granted, now, &mut replica.effects);
@@ -148,24 +157,25 @@ impl Shared {
         let peer = Peer { id, address: to.clone() };
         let begun = self.env.clock().now();
         let answer = self.pool.call_node(&peer, purpose, request, limit).await;
-        self.log_reachability(&peer, answer.as_ref().err(), begun);
+        let failure = answer.as_ref().err().filter(|error| !is_too_old(error));
+        self.log_reachability(&peer, failure, begun);
         match &answer {
             Ok((_, response))
                 if error_code(response) == ErrorCode::InconsistentClusterId.code() =>
             {
                 self.on_refused(&peer).await;
             }
-            answer => {
+            _ => {
                 let replica = &mut *self.replica();
                 replica.refusals.forget(id);
-                match answer {
-                    Ok(_) => replica.unreachable.remove(&id),
-                    Err(error) => {
+                match failure {
+                    None => replica.unreachable.remove(&id),
+                    Some(error) => {
                         self.look_for_fallback(replica, &peer);
                         replica.unreachable.insert(id, error.to_string())
                     }
                 };
-                if answer.is_err() {
+                if failure.is_some() {
                     self.publish_view(replica);
                 }
             }
@@ -337,6 +347,11 @@ impl Replica {
             raft.on_leader_endpoint(leader, endpoint);
         }
     }
+}
+
+/// Whether the peer has told its versions, and the newest of them lacks a field of the request.
+fn is_too_old(error: &CallError) -> bool {
+    matches!(error, CallError::Encode(EncodeError::Lacks { .. }))
 }
 
 fn split(records: Records) -> Result<Vec<Batch>, BatchError> {

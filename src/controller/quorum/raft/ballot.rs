@@ -108,6 +108,21 @@ impl Raft {
         self.check();
     }
 
+    /// Handles a voter that is reachable and knows no pre-vote, as in Kafka 3. It counts as granting,
+    /// and its real vote decides. But a replica that may have forgotten records takes a grant as
+    /// proof that the voter has no longer log, so there it counts as rejecting.
+    pub fn on_pre_vote_unsupported(
+        &mut self,
+        from: NodeId,
+        vote: &VoteRequest,
+        now: Instant,
+        effects: &mut Vec<Effect>,
+    ) {
+        assert!(vote.pre_vote, "a real vote is never assumed");
+        let trusts_own_log = self.catch_up.is_none() && self.restart.is_none();
+        self.on_vote_response(from, vote, trusts_own_log, now, effects);
+    }
+
     /// Whether this replica would vote for the sender in a real election. This is not binding.
     fn would_grant(&self, vote: &VoteRequest) -> bool {
         let has_leader = match self.role {

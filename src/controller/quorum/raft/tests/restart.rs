@@ -41,3 +41,22 @@ fn it_gives_the_last_voter_up_after_the_limit() {
     }
     assert_eq!((name(raft.role()), now.since(START)), ("candidate", LIMIT));
 }
+
+#[test]
+fn a_voter_without_pre_vote_counts_as_granting_only_after_the_wait() {
+    for (limit, waited) in [(Duration::ZERO, Duration::ZERO), (LIMIT, LIMIT)] {
+        let mut raft = Raft::new(key(1), OPTIONS, ControlState::new(voters(3)), LOG, Offset(0), 42);
+        raft.wait_after_restart(limit);
+        raft.on_start(state(4, None, None), START, &mut vec![]);
+
+        let first = raft.wake_at().unwrap();
+        let mut now = first;
+        while name(raft.role()) != "candidate" {
+            assert!(now.since(first) < 2 * LIMIT, "it never stands");
+            now = tick(&mut raft).0;
+            let vote = vote_of(&raft, true);
+            raft.on_pre_vote_unsupported(NodeId(2), &vote, now, &mut vec![]);
+        }
+        assert!((waited..waited + LIMIT / 4).contains(&now.since(first)));
+    }
+}
