@@ -3,6 +3,7 @@
 
 use ottla_base::{info, warn};
 
+use crate::client::CallError;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::protocol::error::ErrorCode;
@@ -72,6 +73,10 @@ impl Quorum {
                     refusals.on_success();
                     described_in = Some(epoch);
                 }
+                // Kafka 3 keeps no description of static voters, and needs none.
+                Some(ErrorCode::UnsupportedVersion) if self.kraft_version().level == 0 => {
+                    described_in = Some(epoch);
+                }
                 answer => {
                     let answer = answer.map_or("none".to_owned(), |code| code.to_string());
                     if refusals.on_failure(env.clock().now()).is_some() {
@@ -97,7 +102,10 @@ impl Quorum {
             }
             VoterChange::Update(voter) => {
                 let request = messages::update_request(cluster, voter, epoch);
-                self.ask_leader("voters", &request).await?.error_code
+                match self.call_leader("voters", &request).await? {
+                    Err(CallError::Unsupported { .. }) => ErrorCode::UnsupportedVersion.code(),
+                    answer => answer.ok()?.error_code,
+                }
             }
         };
         ErrorCode::from_code(code)

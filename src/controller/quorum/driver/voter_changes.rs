@@ -87,10 +87,19 @@ impl Quorum {
         purpose: &'static str,
         request: &R,
     ) -> Option<R::Response> {
+        self.call_leader(purpose, request).await?.ok()
+    }
+
+    /// As `ask_leader`, with the reason why the leader has not answered.
+    pub(super) async fn call_leader<R: Request>(
+        &self,
+        purpose: &'static str,
+        request: &R,
+    ) -> Option<Result<R::Response, CallError>> {
         let (id, address) = self.other_leader()?;
         let leader = Peer { id, address: address? };
         let answer = self.shared.pool.call_node(&leader, purpose, request, LEADER_TIMEOUT).await;
-        answer.ok().map(|(_, response)| response)
+        Some(answer.map(|(_, response)| response))
     }
 
     /// Adds a voter, if it is a controller, has caught up and supports the kraft.version of the
