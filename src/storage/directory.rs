@@ -35,6 +35,7 @@ pub mod error;
 pub mod file_kinds;
 pub mod files;
 pub mod flusher;
+pub mod from_kafka;
 pub mod health;
 pub mod journal;
 pub mod meta_properties;
@@ -55,6 +56,8 @@ pub struct LogDirectory {
     /// The high watermarks that the start has read name only synced records. Those of Kafka and
     /// of earlier releases may be further.
     has_synced_high_watermarks: bool,
+    /// The start has found our checksum in each of `from_kafka::CHECKPOINTS`.
+    has_own_checkpoints: bool,
     written: NodeMutex<Written>,
     /// So many logs may each keep the descriptor of an unsynced file.
     pub(crate) unsynced_logs_max: usize,
@@ -129,7 +132,12 @@ impl LogDirectory {
         let metadata_offset =
             opened.map_err(io_error("read", &path.join(metadata_offset::FILE_NAME)))?;
 
+        let is_own =
+            |which: &OffsetCheckpoint| !foreign.contains(which) && !offsets[which].is_empty();
+        let has_own_checkpoints = from_kafka::CHECKPOINTS.iter().all(is_own);
+
         let mut opened = LogDirectory::new(env, directory, offsets, metadata_offset);
+        opened.has_own_checkpoints = has_own_checkpoints;
         opened.has_synced_high_watermarks = !foreign.contains(&OffsetCheckpoint::Replication);
         // Otherwise the files of an idle directory would never get their checksums.
         opened.written().unwritten = foreign;
@@ -165,6 +173,7 @@ impl LogDirectory {
             flusher,
             metadata_offset,
             has_synced_high_watermarks: false,
+            has_own_checkpoints: false,
             written,
             unsynced_logs_max: usize::MAX,
             work: Arc::default(),

@@ -33,6 +33,7 @@ use crate::controller::features;
 use crate::directory::LogDirectory;
 use crate::directory::error::DirectoryError;
 use crate::directory::flusher::DirectoryOffline;
+use crate::directory::from_kafka;
 use crate::directory::journal::lockout;
 use crate::directory::startup::{Copies, LogDirectories};
 use crate::env::Env;
@@ -564,6 +565,7 @@ async fn check_directories(
         membership.is_alone() && image.brokers.len() <= 1 && quorum.describe().voters.len() == 1;
     let assigned = lifecycle::assigned_logs(image, id).filter(|_| is_alone);
     let checked = async {
+        from_kafka::check_migration_finished(image)?;
         if let Some(path) = quorum.refetched_in() {
             disks.check_metadata_end(path, image.provenance.end)?;
         }

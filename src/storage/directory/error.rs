@@ -129,6 +129,26 @@ pub enum DirectoryError {
          meta.properties has that directory.id, and the logs begin anew"
     )]
     DirectoryMissing { id: DirectoryId, logs: usize, log: TopicPartition },
+    #[error(
+        "{} is from a Kafka with ZooKeeper, and the node has no metadata log. Migrate the cluster \
+         to KRaft with Kafka 3.9 first. If it was migrated, set metadata.log.dir to where that log \
+         is; if the log is lost, write version=1 and node.id in place of version=0 and broker.id",
+        path.display()
+    )]
+    NotMigrated { path: PathBuf },
+    #[error(
+        "the cluster has not finished its migration from ZooKeeper, and Ottla cannot keep \
+         ZooKeeper current. Finish it with Kafka: restart the controllers without \
+         zookeeper.metadata.migration.enable"
+    )]
+    UnfinishedMigration,
+    #[error(
+        "{} has records of format 0 or 1, which Ottla does not read. While the node runs Kafka, let \
+         retention or compaction remove this segment and those before it, or copy topic {topic} to \
+         a new one and delete it",
+        path.display()
+    )]
+    OldFormat { path: PathBuf, topic: String },
 }
 
 pub fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DirectoryError {

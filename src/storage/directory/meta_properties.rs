@@ -18,6 +18,9 @@ pub struct MetaProperties {
     pub directory_id: Option<DirectoryId>,
     /// What the version said when the file was read.
     pub(super) access: Access,
+    /// The file has `broker.id`, and version 0 while it is unlocked. Kafka's migration from
+    /// ZooKeeper leaves it so, and Kafka gets it back so.
+    is_from_zookeeper: bool,
     /// Unknown keys are kept.
     others: BTreeMap<String, String>,
 }
@@ -41,6 +44,7 @@ const CHECKED_BYTES_MAX: usize = 4096;
 const VERSION: &str = "version";
 const CLUSTER_ID: &str = "cluster.id";
 const NODE_ID: &str = "node.id";
+const BROKER_ID: &str = "broker.id";
 const DIRECTORY_ID: &str = "directory.id";
 
 impl MetaProperties {
@@ -51,6 +55,7 @@ impl MetaProperties {
             node_id,
             directory_id: Some(directory_id),
             access: Access::Unlocked,
+            is_from_zookeeper: false,
             others: BTreeMap::new(),
         }
     }
@@ -58,23 +63,36 @@ impl MetaProperties {
     pub fn parse(text: &str) -> Result<MetaProperties, FormatError> {
         let mut found = parse(text)?;
         let end = text.lines().count();
+        let has_node_id = found.contains_key(NODE_ID);
+        let has_broker_id = found.contains_key(BROKER_ID);
         let mut take = |key: &str| found.remove(key);
         let missing = |key: &str| FormatError::at(end, format!("the file ends without {key}"));
         let (line, version) = take(VERSION).ok_or_else(|| missing(VERSION))?;
         let access = if version == LOCKED_VERSION { Access::Locked } else { Access::Unlocked };
-        if access == Access::Unlocked && version != "1" {
-            let why = if version == "0" { " (a Kafka with ZooKeeper wrote 0)" } else { "" };
-            let problem = format!("{VERSION}={version}, 1 expected{why}");
-            return Err(FormatError::at(line, problem));
+        let is_from_zookeeper = match version.as_str() {
+            "0" if has_broker_id => true,
+            "1" => false,
+            LOCKED_VERSION => has_broker_id && !has_node_id,
+            "0" => {
+                let problem = "version=0 is from a Kafka with ZooKeeper, and needs broker.id";
+                return Err(FormatError::at(line, problem));
+            }
+            _ => return Err(FormatError::at(line, format!("{VERSION}={version}, 1 expected"))),
+        };
+        if is_from_zookeeper {
+            // Version 0 gives this key no meaning, and a locked file with it would be of version 1.
+            take(NODE_ID);
         }
+
         let (line, cluster_id) = take(CLUSTER_ID).ok_or_else(|| missing(CLUSTER_ID))?;
         if cluster_id.is_empty() {
             return Err(FormatError::at(line, format!("{CLUSTER_ID} is empty")));
         }
-        let (line, node_id) = take(NODE_ID).ok_or_else(|| missing(NODE_ID))?;
+        let id_key = if is_from_zookeeper { BROKER_ID } else { NODE_ID };
+        let (line, node_id) = take(id_key).ok_or_else(|| missing(id_key))?;
         let node_id = match node_id.parse() {
             Ok(id @ 0..) => NodeId(id),
-            _ => return Err(FormatError::at(line, format!("{NODE_ID}={node_id} is no node"))),
+            _ => return Err(FormatError::at(line, format!("{id_key}={node_id} is no node"))),
         };
         let directory_id = match take(DIRECTORY_ID) {
             None => None,
@@ -85,7 +103,18 @@ impl MetaProperties {
             let problem = "the checksum does not match. Correct the file, and remove this line";
             return Err(FormatError::at(1, problem));
         }
-        Ok(MetaProperties { cluster_id, node_id, directory_id, access, others })
+        Ok(MetaProperties { cluster_id, node_id, directory_id, access, is_from_zookeeper, others })
+    }
+
+    /// Whether Ottla runs in the directory, or has crashed there.
+    pub fn is_locked(&self) -> bool {
+        self.access == Access::Locked
+    }
+
+    /// Whether the directory may belong to a broker that still uses ZooKeeper. Only a metadata log
+    /// shows that it was migrated.
+    pub fn needs_metadata_log(&self) -> bool {
+        self.is_from_zookeeper && !self.is_locked()
     }
 
     /// The text that every program accepts.
@@ -95,14 +124,16 @@ impl MetaProperties {
 
     pub(super) fn render_for(&self, access: Access) -> String {
         let version = match access {
+            Access::Unlocked if self.is_from_zookeeper => "0",
             Access::Unlocked => "1",
             Access::Locked => LOCKED_VERSION,
         };
+        let id_key = if self.is_from_zookeeper { BROKER_ID } else { NODE_ID };
 
         let mut all = self.others.clone();
         all.insert(VERSION.to_owned(), version.to_owned());
         all.insert(CLUSTER_ID.to_owned(), self.cluster_id.clone());
-        all.insert(NODE_ID.to_owned(), self.node_id.0.to_string());
+        all.insert(id_key.to_owned(), self.node_id.0.to_string());
         if let Some(id) = self.directory_id {
             all.insert(DIRECTORY_ID.to_owned(), id.to_string());
         }
@@ -244,6 +275,20 @@ mod tests {
     }
 
     #[test]
+    fn a_file_from_zookeeper_gets_its_version_back_after_a_lock() {
+        let text = GOLDEN.replace("version=1", "version=0").replace("node.id=1", "broker.id=7");
+        let read = MetaProperties::parse(&text).unwrap();
+        assert_eq!(read.node_id, NodeId(7));
+
+        let locked = MetaProperties::parse(&read.render_for(Access::Locked)).unwrap();
+        assert!(locked.is_locked());
+        assert_eq!(parse(&locked.render()).unwrap().len(), 4);
+        for line in text.lines().filter(|line| !line.starts_with('#')) {
+            assert!(locked.render().contains(&format!("\n{line}\n")), "{line}");
+        }
+    }
+
+    #[test]
     fn a_flipped_bit_is_refused_and_an_edit_is_not() {
         let written = MetaProperties::parse(GOLDEN).unwrap();
         let text = written.render();
@@ -277,7 +322,7 @@ mod tests {
     #[test]
     fn what_is_wrong_is_said_with_its_line() {
         for (from, to, expected) in [
-            ("version=1", "version=0", "line 5: version=0, 1 expected (a Kafka with ZooKeeper"),
+            ("version=1", "version=0", "line 5: version=0 is from a Kafka with ZooKeeper"),
             ("version=1", "version=2", "line 5: version=2, 1 expected"),
             ("version=1\n", "", "line 5: the file ends without version"),
             ("node.id=1\n", "", "line 5: the file ends without node.id"),

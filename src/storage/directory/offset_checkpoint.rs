@@ -89,7 +89,7 @@ pub fn render_offsets(offsets: &Offsets) -> String {
 }
 
 /// Whether the last entry is our checksum. An earlier release that still has one sorts it first.
-pub(super) fn has_checksum(text: &str) -> bool {
+pub fn has_checksum(text: &str) -> bool {
     text.lines().next_back().is_some_and(|entry| entry.starts_with(CHECKSUM_TOPIC))
 }
 

@@ -11,7 +11,8 @@ use crate::env::erased::DynEnv;
 use crate::types::{DirectoryId, NodeId, Uuid};
 
 use super::error::{DirectoryError, UNFINISHED_RESTORE, io_error, malformed};
-use super::files::{DirectoryFiles, IGNORED, LOCK, read_text};
+use super::files::{DirectoryFiles, DirectoryLock, IGNORED, LOCK, read_text};
+use super::from_kafka;
 
 /// The node that opens the directories.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,7 +46,7 @@ pub(super) async fn open_some(
 ) -> Result<Vec<DirectoryFiles>, DirectoryError> {
     let mut looked = Vec::with_capacity(paths.len());
     for path in paths {
-        match check_and_lock(env.disk(), path).await {
+        match check_and_lock(env, path, paths).await {
             Ok(lock) => looked.push((path, Ok(lock), read_properties(env.disk(), path).await?)),
             Err(error) if may_fail(path) && is_disk_failure(&error) => {
                 let found = read_properties(env.disk(), path).await.ok().flatten();
@@ -81,11 +82,19 @@ pub(super) async fn open_some(
     Ok(opened.collect())
 }
 
-async fn check_and_lock<D: Disk>(disk: &D, path: &Path) -> Result<D::Lock, DirectoryError> {
+/// `paths` are all directories of the node.
+async fn check_and_lock(
+    env: &DynEnv,
+    path: &Path,
+    paths: &[PathBuf],
+) -> Result<DirectoryLock, DirectoryError> {
+    let disk = env.disk();
     create(disk, path).await?;
+
     // Checked before the lock is taken, so that no lock file is left in a directory of another use.
-    if read_properties(disk, path).await?.is_none() {
-        check_empty(disk, path)?;
+    match read_properties(disk, path).await? {
+        Some(properties) => from_kafka::check_migrated(env, path, &properties, paths)?,
+        None => check_empty(disk, path)?,
     }
     lock(disk, path)
 }

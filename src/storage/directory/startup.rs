@@ -15,6 +15,7 @@ use crate::config::builder::ExpectedCluster;
 use crate::directory::LogDirectory;
 use crate::directory::error::{DirectoryError, io_error};
 use crate::directory::files::{CleanShutdown, DirectoryFiles, FoundLog, read_text};
+use crate::directory::from_kafka;
 use crate::directory::journal::lockout;
 use crate::directory::journal::replay::replay;
 use crate::directory::name::{LogState, METADATA_LOG, METADATA_TOPIC, TopicPartition};
@@ -109,7 +110,7 @@ pub fn has_metadata_log(env: &DynEnv, config: &BrokerConfig) -> Result<bool, Dir
     Ok(false)
 }
 
-fn has_entries(env: &DynEnv, path: &Path) -> Result<bool, DirectoryError> {
+pub(super) fn has_entries(env: &DynEnv, path: &Path) -> Result<bool, DirectoryError> {
     let exists = env.disk().exists(path).map_err(io_error("look at", path))?;
     Ok(exists && !env.disk().list(path).map_err(io_error("list", path))?.is_empty())
 }
@@ -258,6 +259,9 @@ impl LogDirectories {
             logs: BTreeMap::new(),
         };
         let (found, moved) = opened.find_logs(env)?;
+        for (directory, logs) in opened.directories.iter().zip(&found) {
+            from_kafka::check_formats(env, directory, logs).await?;
+        }
         let namesakes = namesakes(env, &opened.directories, &found).await?;
         match opened.check_metadata(env, &metadata) {
             // It is fetched again. `check_metadata_end` has the last word.

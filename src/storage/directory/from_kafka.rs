@@ -1,0 +1,183 @@
+//! Refuses what Kafka runs with and Ottla does not. `ottla storage info` reports the same
+//! beforehand.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::LogDirectory;
+use super::error::DirectoryError;
+use super::files::FoundLog;
+use super::meta_properties::{self, Access, MetaProperties};
+use super::name::{LogState, METADATA_LOG};
+use super::offset_checkpoint::OffsetCheckpoint;
+use super::startup::has_entries;
+use crate::env::Env;
+use crate::env::disk::Disk;
+use crate::env::erased::DynEnv;
+use crate::log::old_format;
+use crate::log::segment::{FileKind, parse_name};
+use crate::metadata::image::MetadataImage;
+
+/// These files have an entry for each log. Kafka writes them without our checksum, so they show who
+/// has used an unlocked directory last.
+pub const CHECKPOINTS: [OffsetCheckpoint; 2] =
+    [OffsetCheckpoint::RecoveryPoint, OffsetCheckpoint::Replication];
+
+/// The states of KIP-866 in which ZooKeeper still counts: MIGRATION and PRE_MIGRATION.
+const UNFINISHED_STATES: [i8; 2] = [1, 2];
+
+/// Without a metadata log, each log of a broker from ZooKeeper would look stray. `paths` are all
+/// directories of the node.
+pub fn check_migrated(
+    env: &DynEnv,
+    directory: &Path,
+    properties: &MetaProperties,
+    paths: &[PathBuf],
+) -> Result<(), DirectoryError> {
+    if !properties.needs_metadata_log() {
+        return Ok(());
+    }
+
+    for path in paths {
+        if has_entries(env, &path.join(METADATA_LOG))? {
+            return Ok(());
+        }
+    }
+    Err(DirectoryError::NotMigrated { path: directory.join(meta_properties::FILE_NAME) })
+}
+
+/// A broker has a metadata log from the first step of the migration on.
+pub fn check_migration_finished(image: &MetadataImage) -> Result<(), DirectoryError> {
+    match image.unmanaged.zk_migration_state {
+        Some(state) if UNFINISHED_STATES.contains(&state) => {
+            Err(DirectoryError::UnfinishedMigration)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The paths of the segments in `log`, the newest first.
+pub fn segments(env: &DynEnv, log: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = env.disk().list(log)?.into_iter().rev();
+    let segments = entries
+        .filter(|entry| parse_name(&entry.name).is_some_and(|(_, kind)| kind == FileKind::Log));
+    Ok(segments.map(|entry| log.join(entry.name)).collect())
+}
+
+/// Reads the beginning of each segment, if Kafka has used the directory last. What cannot be read
+/// is passed over, because recovery knows what a failing disk means for a replica.
+pub(super) async fn check_formats(
+    env: &DynEnv,
+    directory: &LogDirectory,
+    logs: &[FoundLog],
+) -> Result<(), DirectoryError> {
+    if directory.has_own_checkpoints || directory.files.access() == Access::Locked {
+        return Ok(());
+    }
+
+    let has_partition =
+        |log: &&FoundLog| log.state == LogState::Live && !log.path.ends_with(METADATA_LOG);
+    for log in logs.iter().filter(has_partition) {
+        for path in segments(env, &log.path).unwrap_or_default() {
+            if old_format::is_at(env.disk(), &path, 0).await.unwrap_or(false) {
+                return Err(DirectoryError::OldFormat { path, topic: log.name.topic.to_string() });
+            }
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::fs;
+
+    use super::*;
+    use crate::config::builder::{ConfigBuilder, ExpectedCluster};
+    use crate::config::layers::Origin;
+    use crate::directory::files::tests::world;
+    use crate::directory::name::TopicPartition;
+    use crate::directory::offset_checkpoint::{Offsets, render_offsets};
+    use crate::directory::startup::LogDirectories;
+    use crate::log::old_format::tests::old_message;
+    use crate::types::Offset;
+
+    const FROM_ZOOKEEPER: &str = "version=0\nbroker.id=1\ncluster.id=c\n";
+    const OLD_SEGMENT: &str = "ledger-0/00000000000000000100.log";
+
+    fn write(root: &Path, name: &str, contents: impl AsRef<[u8]>) {
+        let path = root.join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, contents).unwrap();
+    }
+
+    fn add_metadata_log(root: &Path) {
+        write(root, &format!("{METADATA_LOG}/00000000000000000000.log"), "");
+    }
+
+    fn top_files(root: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
+        let paths = fs::read_dir(root).unwrap().map(|entry| entry.unwrap().path());
+        paths.map(|path| (path.clone(), fs::read(path).ok())).collect()
+    }
+
+    async fn start(env: &DynEnv, root: &Path) -> Result<(), DirectoryError> {
+        let mut settings = ConfigBuilder::default();
+        settings.set("log.dirs", root.to_str().unwrap(), Origin::CommandLine);
+        let config = settings.build("localhost", true).unwrap().config;
+
+        LogDirectories::open(env, &config, &ExpectedCluster::Existing).await.map(drop)
+    }
+
+    #[tokio::test]
+    async fn a_broker_from_zookeeper_starts_only_with_a_metadata_log() {
+        let (env, dir) = world();
+        write(dir.path(), "meta.properties", FROM_ZOOKEEPER);
+        write(dir.path(), "orders-0/00000000000000000000.log", "");
+
+        let before = top_files(dir.path());
+        let refused = start(&env, dir.path()).await;
+        assert!(matches!(refused, Err(DirectoryError::NotMigrated { .. })), "{refused:?}");
+        assert_eq!(top_files(dir.path()), before);
+
+        add_metadata_log(dir.path());
+        start(&env, dir.path()).await.unwrap();
+    }
+
+    #[test]
+    fn only_an_unfinished_migration_is_refused() {
+        let mut image = MetadataImage::default();
+        let states =
+            [(None, true), (Some(0), true), (Some(1), false), (Some(2), false), (Some(3), true)];
+        for (state, is_accepted) in states {
+            image.unmanaged.zk_migration_state = state;
+            assert_eq!(check_migration_finished(&image).is_ok(), is_accepted, "{state:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn old_records_are_looked_for_only_after_kafka_and_nothing_is_changed() {
+        let (env, dir) = world();
+        let root = dir.path();
+        write(root, "meta.properties", FROM_ZOOKEEPER);
+        write(root, ".lock", "");
+        write(root, ".kafka_cleanshutdown", "");
+        add_metadata_log(root);
+        write(root, "ledger-0/00000000000000000000.log", "");
+        write(root, OLD_SEGMENT, old_message(1, 100));
+        write(root, "ledger-0/00000000000000000101.log", "");
+
+        let mut offsets = Offsets::new();
+        let (ledger, _) = TopicPartition::parse_directory_name("ledger-0").unwrap();
+        offsets.insert(&ledger, Offset(101));
+        write(root, OffsetCheckpoint::RecoveryPoint.file_name(), render_offsets(&offsets));
+        write(root, OffsetCheckpoint::Replication.file_name(), "0\n1\nledger 0 101\n");
+
+        let before = top_files(root);
+        let error = start(&env, root).await.unwrap_err().to_string();
+        assert!(error.contains(OLD_SEGMENT) && error.contains("topic ledger"), "{error}");
+        assert_eq!(top_files(root), before);
+
+        write(root, OffsetCheckpoint::Replication.file_name(), render_offsets(&offsets));
+        start(&env, root).await.unwrap();
+    }
+}
