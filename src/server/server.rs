@@ -35,6 +35,7 @@ mod connection;
 mod connection_rates;
 mod connections;
 mod console;
+mod controller_registration;
 pub mod format;
 mod handshake;
 mod health;

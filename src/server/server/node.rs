@@ -12,6 +12,7 @@ use std::time::Duration;
 use ottla_base::{info, warn};
 use tokio::sync::mpsc;
 
+use super::controller_registration::ControllerRegistration;
 use super::health::Stage;
 use super::monitor::{Monitor, Supervisor};
 use super::restore::origin;
@@ -401,9 +402,10 @@ async fn start_on(
     check_directories(&disks, &image, id, (&quorum, &membership)).await?;
     monitor.set_stage(Stage::Registering);
     if membership.is_controller {
-        let controllers: Vec<_> =
+        let endpoints =
             quorum.own_endpoints().iter().map(|at| registered(&listeners, at)).collect();
-        registration::register_controller(env, &handle, id, incarnation_id, &controllers).await?;
+        let registration = ControllerRegistration { incarnation_id, endpoints };
+        registration.begin(&broker, &mut updates, &published).await?;
     }
     if membership.is_broker {
         let registration = with_origin(registration, &broker, &mut updates).await?;

@@ -24,6 +24,7 @@ mod disasters;
 mod forwarding;
 mod missed_removals;
 mod old_disks;
+mod old_levels;
 mod on_demand;
 mod operations;
 mod queues;

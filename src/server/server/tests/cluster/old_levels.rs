@@ -1,0 +1,56 @@
+//! A cluster with the feature levels of an older Kafka.
+
+use super::*;
+use crate::controller::features::FEATURES;
+use crate::metadata::record::METADATA_VERSION;
+use crate::protocol::messages::MetadataRecord;
+use crate::protocol::messages::feature_level_record::FeatureLevelRecord;
+use crate::protocol::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
+
+const KAFKA_3_5: i16 = 11;
+const KAFKA_3_7: i16 = 19;
+
+/// With static voters, only the registration of a controller names its listener in the log.
+fn registrations(cluster: &Cluster) -> usize {
+    const LISTENER: &[u8] = b"CONTROLLER";
+
+    let disk = &cluster.nodes[0].as_ref().unwrap().disk;
+    let log = disk.contents(Path::new(disasters::SEGMENT)).unwrap();
+    log.windows(LISTENER.len()).filter(|bytes| *bytes == LISTENER).count()
+}
+
+#[test]
+fn controllers_register_when_the_level_allows_it() {
+    run(async {
+        let features = FEATURES.iter().filter(|feature| feature.name != "kraft.version");
+        let levels = Vec::from_iter(features.map(|feature| {
+            let feature_level = if feature.name == METADATA_VERSION { KAFKA_3_5 } else { 0 };
+            MetadataRecord::from(FeatureLevelRecord { name: feature.name.into(), feature_level })
+        }));
+
+        let mut cluster = Cluster::new(vec![]);
+        for id in 1..=3 {
+            let disk = empty_disk();
+            let env = cluster.env.with_disk(disk.clone()).erased();
+            let start = cluster.config(id);
+            format::format_with(&env, &start, &FirstVoters::Configured, &levels).await.unwrap();
+            cluster.start_node(id, disk);
+        }
+        cluster.wait_until_ready().await;
+
+        let topic = cluster.create_topic("t").await;
+        Appender::new(&cluster).await.write(&topic, 1).await;
+        assert_eq!(registrations(&cluster), 0);
+
+        let update = FeatureUpdateKey {
+            feature: METADATA_VERSION.into(),
+            max_version_level: KAFKA_3_7,
+            ..FeatureUpdateKey::default()
+        };
+        let request = UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() };
+        let response = cluster.client().call(None, &request).await.unwrap();
+        assert_eq!(response.error_code, 0, "{response:?}");
+
+        wait_until("each controller registers", || registrations(&cluster) == 3).await;
+    });
+}
