@@ -14,6 +14,7 @@ use ottla_base::types::{NodeId, Uuid};
 use ottla_config::config::builder::{StartupConfig, StartupConfigError};
 use ottla_config::config::durability;
 use ottla_config::config::quorum::initial_controllers;
+use ottla_config::metadata::image::MetadataImage;
 use ottla_config::security::sasl::scram_argument;
 use ottla_controller::controller::bootstrap;
 use ottla_os::TokioEnv;
@@ -30,6 +31,8 @@ use super::logging::{self, LogFormat};
 use super::owner::OwnerCheck;
 use super::table::Printer;
 use super::{load, output, serve};
+
+mod from_kafka;
 
 const FORMAT_HELP: &str = "\
 Examples:
@@ -325,6 +328,14 @@ fn info(start: &StartupConfig, json: bool) -> Result<(), Failure> {
     let (mut found, mut problems) = (Vec::new(), Vec::new());
     let mut first: Option<MetaProperties> = None;
     let mut output = Printer::new(json, Box::new(io::stdout()));
+
+    let runtime = runtime()?;
+    let env = DynEnv::new(TokioEnv::new(runtime.handle().clone()));
+    let image = stored_image(start);
+    let empty = MetadataImage::default();
+    let defaults = from_kafka::changed_defaults(start, image.as_ref().unwrap_or(&empty));
+    let mut has_run_kafka = false;
+
     for path in &paths {
         let properties = match read(path) {
             Ok(Some(properties)) => properties,
@@ -339,13 +350,22 @@ fn info(start: &StartupConfig, json: bool) -> Result<(), Failure> {
             }
         };
         found.push(path);
+
+        let inspection = from_kafka::inspect(&env, path, &properties, &paths)
+            .inspect_err(|error| problems.push(error.to_string()))
+            .unwrap_or_default();
+        problems.extend(inspection.obstacles.iter().map(ToString::to_string));
+        has_run_kafka |= inspection.is_of_kafka;
+
         if json {
+            let changed_defaults = if inspection.is_of_kafka { &defaults[..] } else { &[] };
             let MetaProperties { cluster_id, node_id, directory_id, .. } = &properties;
             output.object(&serde_json::json!({
                 "directory": path.to_string_lossy(),
                 "cluster_id": cluster_id,
                 "node_id": node_id.0,
                 "directory_id": directory_id.map(|id| id.to_string()),
+                "changed_defaults": changed_defaults,
             }))?;
         }
         let first = first.get_or_insert_with(|| properties.clone());
@@ -367,26 +387,37 @@ fn info(start: &StartupConfig, json: bool) -> Result<(), Failure> {
         output.text(&format!("Found metadata: {{{}}}\n", pairs.join(", ")))?;
     }
 
-    problems.extend(check_settings(start));
+    if has_run_kafka && !defaults.is_empty() {
+        let lines: Vec<String> = defaults.iter().map(|default| format!("  {default}\n")).collect();
+        output.text(&format!("Defaults that change from Kafka to Ottla:\n{}", lines.concat()))?;
+    }
+
+    durability::warnings(&start.layers).iter().for_each(|line| output::warn(line));
+    match &image {
+        Ok(image) => {
+            problems.extend(from_kafka::obstacles_in(image));
+            problems.extend(check_settings(start, image));
+        }
+        // This is the check before a migration, which must not pass for what it has not seen.
+        Err(line) if has_run_kafka => problems.push(line.clone()),
+        Err(line) => output::warn(line),
+    }
     if problems.is_empty() { Ok(()) } else { Err(Failure::Problems(problems)) }
 }
 
-/// Prints the warnings about the node's settings, and returns a line for each invalid one.
-fn check_settings(start: &StartupConfig) -> Vec<String> {
-    durability::warnings(&start.layers).iter().for_each(|line| output::warn(line));
-
+/// The metadata in the node's files. It is empty if the node has never run.
+fn stored_image(start: &StartupConfig) -> Result<MetadataImage, String> {
     let directory = Path::new(start.config.metadata_dir()).join(METADATA_LOG);
-    let image = match read_image(&directory) {
-        Ok(image) => image,
-        // The node has never run.
-        Err(_) if matches!(directory.try_exists(), Ok(false)) => return Vec::new(),
-        Err(error) => {
-            let directory = directory.display();
-            output::warn(&format!("the settings in {directory} are not checked: {error}"));
-            return Vec::new();
-        }
-    };
+    match read_image(&directory) {
+        Err(_) if matches!(directory.try_exists(), Ok(false)) => Ok(MetadataImage::default()),
+        image => image.map_err(|error| {
+            format!("the settings in {} are not checked: {error}", directory.display())
+        }),
+    }
+}
 
+/// Prints the warnings about the stored settings, and returns a line for each invalid one.
+fn check_settings(start: &StartupConfig, image: &MetadataImage) -> Vec<String> {
     for (resource, options) in image.configs.iter() {
         for name in options.keys() {
             if let Some(why) = resource.owner().and_then(|owner| owner.unsupported_reason(name)) {
@@ -464,6 +495,25 @@ mod tests {
         assert_eq!(info_of(&both), [format!("{} is not formatted.", path("b"))]);
         format_at(&both, "one", true).unwrap();
         assert_eq!(info_of(&both), [""; 0]);
+    }
+
+    #[test]
+    fn each_obstacle_in_a_directory_of_kafka_is_named() {
+        // Format 0, without a key and a value.
+        let old_message = [&[0; 11][..], &[14], &[0; 6], &[0xff; 8]].concat();
+        let dir = tempfile::tempdir().unwrap();
+        let properties = "version=0\nbroker.id=1\ncluster.id=c\n";
+        fs::write(dir.path().join(meta_properties::FILE_NAME), properties).unwrap();
+        for (log, records) in [("a-0", &old_message), ("b-0", &Vec::new()), ("c-0", &old_message)] {
+            fs::create_dir(dir.path().join(log)).unwrap();
+            fs::write(dir.path().join(log).join("00000000000000000000.log"), records).unwrap();
+        }
+
+        let problems = info_of(dir.path().to_str().unwrap());
+        assert_eq!(problems.len(), 3, "{problems:?}");
+        for (problem, cure) in problems.iter().zip(["to KRaft", "copy topic a", "copy topic c"]) {
+            assert!(problem.contains(cure), "{problem}");
+        }
     }
 
     #[test]

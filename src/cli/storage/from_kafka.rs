@@ -1,0 +1,197 @@
+//! What `ottla storage info` says about a node that has run Kafka: what would stop the start, and
+//! which defaults will change.
+//!
+//! Kafka may run meanwhile, and the user may have only the right to read.
+
+use std::fmt;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use ottla_base::env::Env;
+use ottla_base::env::disk::Disk;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::NodeId;
+use ottla_config::config::broker::BROKER_OPTIONS;
+use ottla_config::config::builder::StartupConfig;
+use ottla_config::metadata::image::MetadataImage;
+use ottla_config::metadata::record::{METADATA_VERSION, MetadataVersion};
+use ottla_controller::controller::features;
+use ottla_storage::directory::error::{DirectoryError, io_error};
+use ottla_storage::directory::meta_properties::MetaProperties;
+use ottla_storage::directory::name::{LogState, METADATA_TOPIC, TopicPartition};
+use ottla_storage::directory::{from_kafka, offset_checkpoint};
+use ottla_storage::log::old_format;
+use serde::Serialize;
+
+/// The level of 4.0-IV0. A cluster below it may still run Kafka 3.
+const KAFKA_4: MetadataVersion = MetadataVersion(22);
+
+/// The options of ours whose defaults Kafka 4 has changed, with their defaults in Kafka 3.9.
+const KAFKA_3_DEFAULTS: [(&str, &str); 3] = [
+    ("group.consumer.migration.policy", "disabled"),
+    ("log.message.timestamp.after.max.ms", "9223372036854775807"),
+    ("num.recovery.threads.per.data.dir", "1"),
+];
+
+#[derive(Debug, Serialize)]
+pub struct ChangedDefault {
+    pub name: &'static str,
+    pub kafka: &'static str,
+    pub ottla: &'static str,
+}
+
+impl fmt::Display for ChangedDefault {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}: {} becomes {}", self.name, self.kafka, self.ottla)
+    }
+}
+
+#[derive(Default)]
+pub struct Inspection {
+    /// The directory has partitions, and Ottla was not the last program to use them.
+    pub is_of_kafka: bool,
+    pub obstacles: Vec<DirectoryError>,
+}
+
+/// `paths` are all directories of the node.
+pub fn inspect(
+    env: &DynEnv,
+    directory: &Path,
+    properties: &MetaProperties,
+    paths: &[PathBuf],
+) -> Result<Inspection, DirectoryError> {
+    let mut found = Inspection::default();
+    found.obstacles.extend(from_kafka::check_migrated(env, directory, properties, paths).err());
+
+    let mut logs = Vec::new();
+    for entry in env.disk().list(directory).map_err(io_error("list", directory))? {
+        if let Some((name, LogState::Live)) = TopicPartition::parse_directory_name(&entry.name)
+            && entry.is_dir
+            && name.topic != METADATA_TOPIC
+        {
+            logs.push((directory.join(entry.name), name.topic.to_string()));
+        }
+    }
+
+    let has_own_checkpoints = from_kafka::CHECKPOINTS.iter().all(|which| {
+        let text = fs::read_to_string(directory.join(which.file_name()));
+        text.is_ok_and(|text| offset_checkpoint::has_checksum(&text))
+    });
+    found.is_of_kafka = !logs.is_empty() && !has_own_checkpoints && !properties.is_locked();
+    if !found.is_of_kafka {
+        return Ok(found);
+    }
+
+    let elsewhere = env.disk().foreign_dirs(directory).map_err(io_error("look at", directory))?;
+    for (log, topic) in logs {
+        if elsewhere.contains(&log) {
+            found.obstacles.push(DirectoryError::OtherFileSystem { path: log.clone() });
+        }
+
+        match newest_old_segment(env, &log) {
+            Ok(Some(path)) => found.obstacles.push(DirectoryError::OldFormat { path, topic }),
+            Ok(None) => {}
+            // Kafka has deleted the topic meanwhile.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => found.obstacles.push(io_error("read", &log)(error)),
+        }
+    }
+    Ok(found)
+}
+
+fn newest_old_segment(env: &DynEnv, log: &Path) -> io::Result<Option<PathBuf>> {
+    for path in from_kafka::segments(env, log)? {
+        let file = match File::open(&path) {
+            // Kafka has removed the segment meanwhile.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            opened => opened?,
+        };
+
+        let mut head = Vec::new();
+        file.take(old_format::HEAD_BYTES.into()).read_to_end(&mut head)?;
+        if old_format::begins_with_message(&head) {
+            return Ok(Some(path));
+        }
+    }
+    Ok(None)
+}
+
+/// What the metadata has that a start refuses.
+pub fn obstacles_in(image: &MetadataImage) -> Vec<String> {
+    let unfinished = from_kafka::check_migration_finished(image).err();
+
+    let unsupported = features::check(image, &features::supported()).err().map(|feature| {
+        let cure = match feature.level < feature.min {
+            true => "Raise it with Kafka first: kafka-features.sh upgrade",
+            false => "Lower it with kafka-features.sh downgrade, or use a newer release of Ottla",
+        };
+        format!("{feature}. {cure}")
+    });
+    unfinished.map(|error| error.to_string()).into_iter().chain(unsupported).collect()
+}
+
+/// The options that nothing sets for this node, and whose defaults are not Kafka's.
+pub fn changed_defaults(start: &StartupConfig, image: &MetadataImage) -> Vec<ChangedDefault> {
+    let node = NodeId(start.config.node_id);
+    let may_be_kafka_3 = MetadataVersion(image.feature(METADATA_VERSION)) < KAFKA_4;
+    let is_set = |name: &str| {
+        start.layers.startup(name).is_some()
+            || image.broker_config(node, name).is_some()
+            || (name == "log.dir" && start.layers.startup("log.dirs").is_some())
+    };
+
+    let mut changed = Vec::new();
+    for option in BROKER_OPTIONS.iter().filter(|option| !is_set(option.name)) {
+        let in_kafka_3 = KAFKA_3_DEFAULTS.iter().find(|(name, _)| *name == option.name);
+        let in_kafka_3 = in_kafka_3.filter(|_| may_be_kafka_3).map(|(_, default)| *default);
+
+        // Kafka does not start without an option that has no default there.
+        let in_kafka_4 = option.kafka_default_text().filter(|default| *default != "none");
+        if let Some((kafka, ottla)) = in_kafka_3.or(in_kafka_4).zip(option.default_text()) {
+            changed.push(ChangedDefault { name: option.name, kafka, ottla });
+        }
+    }
+    changed
+}
+
+#[cfg(test)]
+mod tests {
+    use ottla_config::config::builder::ConfigBuilder;
+    use ottla_config::config::layers::Origin;
+
+    use super::*;
+
+    fn image_at(level: i16) -> MetadataImage {
+        let mut image = MetadataImage::default();
+        image.features.insert(METADATA_VERSION.into(), level);
+        image
+    }
+
+    #[test]
+    fn only_defaults_that_are_in_force_and_differ_are_listed() {
+        let mut settings = ConfigBuilder::default();
+        settings.set("log.dirs", "/data", Origin::CommandLine);
+        settings.set("listeners", "PLAINTEXT://localhost:9092", Origin::CommandLine);
+        settings.set("queued.max.request.bytes", "-1", Origin::CommandLine);
+        let start = settings.build("localhost", true).unwrap();
+
+        let names = |level| {
+            let changed = changed_defaults(&start, &image_at(level));
+            Vec::from_iter(changed.into_iter().map(|default| default.name))
+        };
+        assert_eq!(names(KAFKA_4.0), ["log.flush.interval.messages"]);
+        assert_eq!(names(KAFKA_4.0 - 1).len(), 1 + KAFKA_3_DEFAULTS.len());
+    }
+
+    #[test]
+    fn the_obstacles_in_the_metadata_are_named_with_their_cures() {
+        assert_eq!(obstacles_in(&image_at(7)), [""; 0]);
+
+        let mut image = image_at(6);
+        image.unmanaged.zk_migration_state = Some(1);
+        let [migration, level] = &obstacles_in(&image)[..] else { panic!("two are expected") };
+        assert!(migration.contains("zookeeper.metadata.migration.enable"), "{migration}");
+        assert!(level.contains("metadata.version at 6") && level.contains("upgrade"), "{level}");
+    }
+}
