@@ -25,6 +25,7 @@ use crate::log::checksums::SMALL_SEGMENT_BYTES_MAX;
 use crate::log::deletion::{Measurement, Measurements, SegmentDeletion, SegmentMeasurement};
 use crate::log::epochs::{EpochEndOffset, LeaderEpochs, StaleLeaderEpoch};
 use crate::log::flush_batch::FlushBatch;
+use crate::log::largest_timestamp::TimeCheck;
 use crate::log::offsets::LogOffsets;
 use crate::log::pending_flush::PendingFlush;
 use crate::log::producer_state::ProducerStates;
@@ -78,6 +79,7 @@ mod segments;
 pub mod small_appends;
 pub mod timestamp_lookup;
 pub mod truncate;
+mod txn_blocks;
 pub mod txn_index;
 pub mod txn_marker;
 mod unopened;
@@ -557,19 +559,31 @@ impl<E: Env> Log<E> {
 impl<E: Env> Log<E> {
     /// Measures segments whose size and age are unknown. `None` if all are known.
     pub fn begin_measure(&self) -> Option<SegmentMeasurement<E>> {
-        SegmentMeasurement::new(&self.segments, self.end(), self.has_gaps())
+        SegmentMeasurement::new(self, self.segments.unmeasured(), TimeCheck::Quick)
+    }
+
+    /// Checks the age of the next segment from `from` on that seems to have only records before
+    /// `before_ms`. Until then, its age lets neither retention nor compaction take it.
+    pub(crate) fn begin_check_age(
+        &self,
+        from: Offset,
+        before_ms: i64,
+    ) -> Option<SegmentMeasurement<E>> {
+        let base = self.segments.first_unchecked(from, before_ms)?;
+        SegmentMeasurement::new(self, vec![base], TimeCheck::Full)
     }
 
     /// Stores the measurements. Returns the damaged segments.
     pub fn on_measured(&mut self, measurements: Measurements) -> Vec<(Offset, ReadError)> {
         let mut damaged = Vec::new();
-        for Measurement { base, measured, checked_timestamp_ms, damage } in measurements.0 {
-            // Segments that were deleted meanwhile are ignored.
-            if self.segments.set_measured(base, measured) {
-                damaged.extend(damage.map(|damage| (base, damage)));
+        for Measurement { base, measured, largest_timestamp, damage } in measurements.0 {
+            if !self.segments.set_measured(base, measured, largest_timestamp) {
+                continue;
             }
-            if let Some(timestamp_ms) = checked_timestamp_ms
-                && self.segments.set_largest_timestamp(base, timestamp_ms)
+
+            damaged.extend(damage.map(|damage| (base, damage)));
+            if let Some(largest) = largest_timestamp.filter(|largest| largest.is_checked)
+                && self.segments.set_largest_timestamp(base, largest.ms)
                 && measured.bytes > SMALL_SEGMENT_BYTES_MAX
             {
                 self.pending_checkpoint.on_checksums_changed();
@@ -578,9 +592,14 @@ impl<E: Env> Log<E> {
         damaged
     }
 
-    /// Bytes of records on the disk, without segments that were not measured yet.
+    /// Bytes of records on the disk, without segments whose size is unknown.
     pub fn size_bytes(&self) -> u64 {
         self.segments.size_bytes()
+    }
+
+    /// `None` if the start could not look at a segment, until that is measured.
+    pub(crate) fn known_size_bytes(&self) -> Option<u64> {
+        self.segments.is_size_known().then(|| self.size_bytes())
     }
 
     /// Deletes the records below `to`, which must not be above the high watermark. The caller writes
@@ -600,7 +619,7 @@ impl<E: Env> Log<E> {
         high_watermark: Offset,
         now_ms: i64,
     ) -> io::Result<Option<SegmentDeletion<E>>> {
-        let Some(segments) = self.segments.summaries(self.end()) else { return Ok(None) };
+        let Some(segments) = self.checked_summaries() else { return Ok(None) };
         let (config, start) = (&self.config, self.start());
         let expired = retention::expired(&segments, config, start, high_watermark, now_ms);
         self.begin_delete_segments(expired, expired == segments.len(), now_ms)

@@ -65,6 +65,7 @@ struct State {
     /// Each removal of a large file takes this lock.
     removals: Arc<tokio::sync::RwLock<()>>,
     reads: AtomicU64,
+    bytes_read: AtomicU64,
     sleeping: Mutex<Option<SleepingCalls>>,
     pub writes: AtomicU64,
     /// The time of the last write that every file reports.
@@ -289,6 +290,11 @@ impl MemoryDisk {
 
     pub fn set_cold(&self, cold: bool) {
         self.0.cold.store(cold, Ordering::Relaxed);
+    }
+
+    /// Bytes that all reads have returned so far.
+    pub fn bytes_read(&self) -> u64 {
+        self.0.bytes_read.load(Ordering::Relaxed)
     }
 
     /// Calls of `write_at` so far.
@@ -754,6 +760,7 @@ impl File for MemoryFile {
         }
         let contents = self.contents.lock().unwrap();
         let found = contents.read(at, len_max)?;
+        self.disk.0.bytes_read.fetch_add(found.len() as u64, Ordering::Relaxed);
         into.extend_from_slice(found);
         Ok(Some(found.len() as u32))
     }
@@ -761,7 +768,9 @@ impl File for MemoryFile {
     async fn read_at(&self, at: u64, len_max: u32) -> io::Result<Bytes> {
         self.disk.yield_if_waiting().await;
         self.disk.on_call(Call::Read)?;
-        self.contents.lock().unwrap().read(at, len_max).map(Bytes::copy_from_slice)
+        let found = Bytes::copy_from_slice(self.contents.lock().unwrap().read(at, len_max)?);
+        self.disk.0.bytes_read.fetch_add(found.len() as u64, Ordering::Relaxed);
+        Ok(found)
     }
 
     async fn sync(&self) -> io::Result<()> {

@@ -29,6 +29,8 @@ pub struct ActiveSegment<F> {
     txn_index: Option<TxnChecksum>,
     /// A write has failed, so there may be bytes beyond `size`.
     has_partial_write: bool,
+    /// See `ClosedSegment`.
+    pub(super) has_index_fault: bool,
     /// The positions of the latest batches, the newest last. Reads near the end need no index file because
     /// of this.
     recent: VecDeque<RecentBatch>,
@@ -63,6 +65,7 @@ impl<F> ActiveSegment<F> {
             index: SegmentIndex::default(),
             txn_index: None,
             has_partial_write: false,
+            has_index_fault: false,
             recent: VecDeque::new(),
             flushes: [(base, 0); FLUSHES_REMEMBERED],
             log: None,
@@ -123,12 +126,10 @@ impl<F> ActiveSegment<F> {
 
     /// The closed segment. Without a record with a timestamp, its records count as new.
     pub fn closed(&self, now_ms: i64) -> ClosedSegment {
-        let measured = Some(self.measured_or(now_ms));
         ClosedSegment {
-            base: self.base,
             txn_index: self.txn_index,
-            expected_timestamp_ms: Some(self.index.largest_timestamp_ms()),
-            measured,
+            has_index_fault: self.has_index_fault,
+            ..ClosedSegment::new(self.base, self.measured_or(now_ms), &self.index, &[])
         }
     }
 

@@ -87,7 +87,7 @@ impl<E: Env> Log<E> {
 
     /// The first offset that was not cleaned yet. If the log was truncated below the cleaned part, cleaning
     /// starts from the beginning.
-    fn first_dirty(&self) -> Offset {
+    pub(crate) fn first_dirty(&self) -> Offset {
         let cleaned = self.cleaned_end.filter(|end| *end <= self.end());
         cleaned.unwrap_or(self.start()).max(self.start())
     }
@@ -120,7 +120,7 @@ impl<E: Env> Log<E> {
         if !self.has_dirty_segments() {
             return None;
         }
-        let segments = self.segments.summaries(self.end())?;
+        let segments = self.checked_summaries()?;
         let (_, closed) = segments.split_last()?;
         let limit = stable_end.min(self.recovery_point());
         CleanableRange::find(closed, self.first_base(), self.first_dirty(), limit, latest_ms)

@@ -11,10 +11,14 @@ use std::sync::Arc;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::disk::{Disk, File, Open};
+use crate::log::Log;
 use crate::log::deleted_files;
+use crate::log::largest_timestamp::TimeCheck;
 use crate::log::read::{LogView, ReadError};
 use crate::log::recovery::listing::remove_if_exists;
-use crate::log::segment::{FILE_KINDS, FileKind, Measured, deleted_segment_path, segment_path};
+use crate::log::segment::{
+    FILE_KINDS, FileKind, LargestTimestamp, Measured, deleted_segment_path, segment_path,
+};
 use crate::log::segments::Segments;
 use crate::log::write_error::{WriteError, is_out_of_resources};
 use crate::types::Offset;
@@ -24,6 +28,7 @@ pub struct SegmentMeasurement<E: Env> {
     view: LogView<E>,
     bases: Vec<Offset>,
     has_gaps: bool,
+    check: TimeCheck,
 }
 
 /// The size and age of segments.
@@ -33,7 +38,7 @@ pub(super) struct Measurement {
     pub base: Offset,
     pub measured: Measured,
     /// The largest timestamp of the batches, if those are intact.
-    pub checked_timestamp_ms: Option<i64>,
+    pub largest_timestamp: Option<LargestTimestamp>,
     /// Records are corrupt, or missing before the next segment.
     pub damage: Option<ReadError>,
 }
@@ -64,15 +69,15 @@ impl<E: Env> SegmentDeletion<E> {
 }
 
 impl<E: Env> SegmentMeasurement<E> {
-    /// `None` when all segments were measured.
+    /// `None` without `bases`.
     pub(super) fn new(
-        segments: &Segments<E>,
-        log_end: Offset,
-        has_gaps: bool,
+        log: &Log<E>,
+        bases: Vec<Offset>,
+        check: TimeCheck,
     ) -> Option<SegmentMeasurement<E>> {
-        let bases = segments.unmeasured();
-        let view = || segments.view(log_end, [log_end; 2]);
-        (!bases.is_empty()).then(|| SegmentMeasurement { view: view(), bases, has_gaps })
+        let view = || log.segments.view(log.end(), [log.end(); 2]);
+        let has_gaps = log.has_gaps();
+        (!bases.is_empty()).then(|| SegmentMeasurement { view: view(), bases, has_gaps, check })
     }
 
     pub async fn execute(self) -> io::Result<Measurements> {
@@ -98,12 +103,12 @@ impl<E: Env> SegmentMeasurement<E> {
             Ok((file, bytes)) => (bytes, self.view.check_end(base, &file, self.has_gaps).await),
         };
         let largest = match whole {
-            Ok(()) => self.view.largest_timestamp(&segment, self.has_gaps).await,
+            Ok(()) => self.view.largest_timestamp(&segment, self.has_gaps, self.check).await,
             Err(damage) => Err(damage),
         };
 
         let largest_timestamp_ms = match largest {
-            Ok(timestamp_ms @ 0..) => timestamp_ms,
+            Ok(LargestTimestamp { ms: ms @ 0.., .. }) => ms,
             Ok(_) => self.written_ms(base)?,
             Err(ReadError::Io(error)) if is_out_of_resources(&error) => return Err(error),
             // Followers delete what their leader does, so the unreadable records must not pass for
@@ -116,7 +121,7 @@ impl<E: Env> SegmentMeasurement<E> {
         Ok(Measurement {
             base,
             measured: Measured { bytes, largest_timestamp_ms },
-            checked_timestamp_ms: largest.as_ref().ok().copied(),
+            largest_timestamp: largest.as_ref().ok().copied(),
             damage: largest.err(),
         })
     }

@@ -19,6 +19,10 @@ use crate::log::largest_timestamp::NO_TIMESTAMP;
 pub const OFFSET_ENTRY_BYTES: u32 = 8;
 pub const TIME_ENTRY_BYTES: u32 = 12;
 
+/// An index that leaves more bytes without an entry has lost some, unless `index.interval.bytes` is
+/// as large. An older Kafka leaves up to two appends of 1 MiB.
+pub(super) const UNINDEXED_BYTES_MAX: u64 = 4 << 20;
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OffsetEntry {
     /// The batch's last offset, relative to the segment's base.
@@ -209,6 +213,28 @@ pub async fn floor_offset<F: File>(
     Ok(found.map(|(at, mut entry)| {
         (at, OffsetEntry { last: entry.get_u32(), position: entry.get_u32() })
     }))
+}
+
+/// The first entry at or after the byte `position`, of the first `entries_max` in the file.
+pub(super) async fn ceiling_position<F: File>(
+    file: &F,
+    entries_max: u32,
+    position: u64,
+) -> std::io::Result<Option<OffsetEntry>> {
+    let decode =
+        |mut entry: &[u8]| OffsetEntry { last: entry.get_u32(), position: entry.get_u32() };
+    let is_before = |entry: &[u8]| (1..position).contains(&decode(entry).position.into());
+    let before = last_where(file, OFFSET_ENTRY_BYTES, entries_max, is_before).await?;
+
+    let at = before.map_or(0, |(at, _)| at + 1);
+    if at >= entries_max {
+        return Ok(None);
+    }
+
+    let bytes_before = u64::from(at) * u64::from(OFFSET_ENTRY_BYTES);
+    let bytes = read(file, bytes_before, OFFSET_ENTRY_BYTES).await?;
+    let entry = bytes.get(..OFFSET_ENTRY_BYTES as usize).map(decode);
+    Ok(entry.filter(|entry| u64::from(entry.position) >= position))
 }
 
 /// The last entry for which `accept` is true. It must be true for a prefix of the entries.

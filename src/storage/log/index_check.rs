@@ -13,7 +13,7 @@ use crate::env::disk::{Disk, File, Open};
 use crate::log::Log;
 use crate::log::atomic_write::{self, write_atomically};
 use crate::log::derive::SegmentDeriver;
-use crate::log::index::{OFFSET_ENTRY_BYTES, OffsetEntry, TIME_ENTRY_BYTES};
+use crate::log::index::{OFFSET_ENTRY_BYTES, OffsetEntry, TIME_ENTRY_BYTES, UNINDEXED_BYTES_MAX};
 use crate::log::largest_timestamp::NO_TIMESTAMP;
 use crate::log::read::{LogView, ReadError, SegmentView, ignore_unreadable};
 use crate::log::recovery::replay;
@@ -21,6 +21,15 @@ use crate::log::segment::{FileKind, segment_path};
 use crate::log::txn_index::{self, AbortedTxn, TxnChecksum};
 use crate::log::write_error::WriteError;
 use crate::types::Offset;
+
+/// Why a search has read more than it should in the segment with this base. Its result is right.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum IndexFault {
+    /// The batches contradict an index.
+    Wrong(Offset),
+    /// More than `UNINDEXED_BYTES_MAX` have no entry in the offset index.
+    Sparse(Offset),
+}
 
 /// A segment at one moment, to be read outside the lock.
 pub struct SegmentToCheck<E: Env> {
@@ -35,6 +44,7 @@ pub struct SegmentToCheck<E: Env> {
 pub struct IndexCheck {
     deriver: SegmentDeriver,
     offsets: StoredIndex,
+    offset_entries: OffsetEntries,
     times: StoredIndex,
     largest_timestamp_ms: i64,
     /// Set by `txn_index_matches`. Only a corrupt file is replaced with a warning.
@@ -50,7 +60,32 @@ struct StoredIndex {
     unconfirmed: Bytes,
 }
 
+/// How far the offset index is from one entry for each batch that needs one.
+#[derive(Default)]
+struct OffsetEntries {
+    /// The last position of an entry at which a batch has begun.
+    confirmed_position: u32,
+    /// The index gives right results with long reads: it is an older Kafka's, or has lost entries.
+    is_coarse: bool,
+}
+
 impl<E: Env> Log<E> {
+    /// Returns the base of the segment, if its indexes are to be rebuilt. That is asked once for
+    /// each segment, because a rebuild reads all of it and may fail.
+    pub(crate) fn on_index_fault(&mut self, fault: IndexFault) -> Option<Offset> {
+        let base = match fault {
+            IndexFault::Sparse(_) if is_sparse(self.config.index_interval_bytes) => return None,
+            IndexFault::Wrong(base) | IndexFault::Sparse(base) => base,
+        };
+        self.segments.set_index_fault(base).then_some(base)
+    }
+
+    /// Whether the active segment begins at `base`, and a search has asked for new indexes of it.
+    pub(crate) fn has_active_index_fault(&self, base: Offset) -> bool {
+        let active = self.segments.active();
+        active.base() == base && active.has_index_fault
+    }
+
     /// `None` if no segment begins at `base`.
     pub fn segment_to_check(&self, base: Offset) -> Option<SegmentToCheck<E>> {
         let view = self.segments.view(self.end(), [base; 2]);
@@ -114,6 +149,7 @@ impl<E: Env> SegmentToCheck<E> {
                 self.index_interval_bytes,
             ),
             offsets: self.stored(FileKind::Index).await?,
+            offset_entries: OffsetEntries::default(),
             times: self.stored(FileKind::TimeIndex).await?,
             largest_timestamp_ms: NO_TIMESTAMP,
             is_txn_index_corrupt: true,
@@ -122,10 +158,11 @@ impl<E: Env> SegmentToCheck<E> {
 
     /// Reads on to the offset `until`.
     pub async fn read(&self, check: &mut IndexCheck, until: Offset) -> Result<(), ReadError> {
-        let IndexCheck { deriver, offsets, times, largest_timestamp_ms, .. } = check;
+        let IndexCheck { deriver, offsets, offset_entries, times, largest_timestamp_ms, .. } =
+            check;
         let mut confirm = |place: OffsetEntry, timestamp_ms: i64| {
             let last = place.last.to_be_bytes();
-            offsets.confirm(&last, &place.position.to_be_bytes());
+            offset_entries.confirm(offsets, place);
             if timestamp_ms > *largest_timestamp_ms {
                 *largest_timestamp_ms = timestamp_ms;
                 times.confirm(&timestamp_ms.to_be_bytes(), &last);
@@ -173,26 +210,56 @@ impl<E: Env> SegmentToCheck<E> {
         let derived = check.deriver.finish().index.pending();
         let last_time = derived.times.rchunks(TIME_ENTRY_BYTES as usize).next().unwrap_or_default();
         let has_last_time = check.times.bytes.as_ref().is_some_and(|all| all.ends_with(last_time));
-        let mut wrong = Vec::new();
-        if !check.offsets.is_right(&derived.offsets) {
-            wrong.push((FileKind::Index, &derived.offsets));
+        let is_coarse = check.offset_entries.is_coarse && !is_sparse(self.index_interval_bytes);
+        let are_offsets_right = check.offsets.is_right(&derived.offsets);
+        let are_times_right = check.times.is_right(&derived.times) && has_last_time;
+
+        let mut replaced = Vec::new();
+        if !are_offsets_right || is_coarse {
+            replaced.push((FileKind::Index, &derived.offsets, are_offsets_right));
         }
-        if !check.times.is_right(&derived.times) || !has_last_time {
-            wrong.push((FileKind::TimeIndex, &derived.times));
+        if !are_times_right {
+            replaced.push((FileKind::TimeIndex, &derived.times, are_times_right));
         }
 
-        for &(kind, bytes) in &wrong {
+        for &(kind, bytes, was_right) in &replaced {
             let path = segment_path(&self.view.dir, self.base(), kind);
             write_atomically(self.view.env.disk(), &path, bytes).await?;
-            warn_rebuilt(&path);
+            if !was_right {
+                warn_rebuilt(&path);
+            }
         }
-        Ok((!wrong.is_empty()).then_some(check.largest_timestamp_ms))
+        Ok((!replaced.is_empty()).then_some(check.largest_timestamp_ms))
     }
 
     async fn stored(&self, kind: FileKind) -> io::Result<StoredIndex> {
         let path = segment_path(&self.view.dir, self.base(), kind);
         let bytes = ignore_unreadable(atomic_write::read(self.view.env.disk(), &path).await)?;
         Ok(StoredIndex { unconfirmed: bytes.clone().unwrap_or_default(), bytes })
+    }
+}
+
+/// Whether a right index may leave `UNINDEXED_BYTES_MAX` without an entry.
+fn is_sparse(index_interval_bytes: u32) -> bool {
+    u64::from(index_interval_bytes) >= UNINDEXED_BYTES_MAX
+}
+
+impl OffsetEntries {
+    /// Takes the place of the next batch. See `BatchScanner::skip_to_named` for what is right.
+    fn confirm(&mut self, index: &mut StoredIndex, batch: OffsetEntry) {
+        if let Some(mut entry) = index.unconfirmed.get(..OFFSET_ENTRY_BYTES as usize) {
+            let last = entry.get_u32();
+            let position = entry.get_u32();
+            if position == batch.position {
+                self.confirmed_position = position;
+            }
+            if position == self.confirmed_position && last == batch.last {
+                self.is_coarse |= position != batch.position;
+                index.unconfirmed.advance(OFFSET_ENTRY_BYTES as usize);
+            }
+        }
+
+        self.is_coarse |= u64::from(batch.position - self.confirmed_position) > UNINDEXED_BYTES_MAX;
     }
 }
 

@@ -3,24 +3,30 @@
 //! `Log::read` uses only memory. A read near the end gets its result at once. Any other read becomes a plan
 //! that reads the index outside the lock. A slice has whole batches, except where the size limit cuts it,
 //! and never goes beyond the offset limit of the request.
+//!
+//! An index entry counts only if the batches agree. A search that has to do without one notes an
+//! `IndexFault`, so that the owner of the log can have the index rebuilt.
 
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use crate::env::disk::{Disk, File, Open};
 use crate::env::{Env, FileOf};
 use crate::log::active_segment::ActiveSegment;
-use crate::log::index::{self, OffsetEntry};
+use crate::log::index::{self, OffsetEntry, UNINDEXED_BYTES_MAX};
+use crate::log::index_check::IndexFault;
 use crate::log::scan::{BatchScanner, Step};
 use crate::log::segment::{
-    ClosedSegment, FileKind, deleted_segment_path, segment_path, swap_segment_path,
+    ClosedSegment, FileKind, LargestTimestamp, deleted_segment_path, segment_path,
+    swap_segment_path,
 };
 use crate::log::segments::Segments;
+use crate::log::txn_blocks::TxnBlocks;
 use crate::log::txn_index::{self, AbortedTxn, TxnChecksum};
 use crate::log::unwritten_indexes::UnwrittenIndexes;
 use crate::log::write_error::is_out_of_resources;
-use crate::protocol::records::batch::BatchHeader;
+use crate::protocol::records::batch::{BatchHeader, HEADER_BYTES};
 use crate::types::Offset;
 
 /// What to read.
@@ -43,6 +49,7 @@ pub struct FileSlice<E: Env> {
     pub at: u64,
     pub len: u32,
     /// Bytes from `at` that could be read without a size limit, up to the end of the segment.
+    /// `u32::MAX` if the request has no room for any batch, so that nothing was searched.
     pub available: u32,
     /// In the order of their markers.
     pub aborted_txns: Vec<AbortedTxn>,
@@ -106,7 +113,10 @@ pub(super) struct LogView<E: Env> {
     pub closed: Arc<Vec<ClosedSegment>>,
     pub active: ActiveSegmentView<FileOf<E>>,
     pub unwritten: Arc<UnwrittenIndexes>,
+    pub txn_blocks: Arc<TxnBlocks>,
     pub end: Offset,
+    /// The first fault that a search through this view has met.
+    pub index_fault: OnceLock<IndexFault>,
 }
 
 pub(super) struct ActiveSegmentView<F> {
@@ -130,6 +140,7 @@ pub(super) struct SegmentView {
     pub is_active: bool,
     pub txn_index: Option<TxnChecksum>,
     pub expected_timestamp_ms: Option<i64>,
+    pub largest_timestamp: Option<LargestTimestamp>,
 }
 
 impl<F: Clone> ActiveSegmentView<F> {
@@ -202,7 +213,7 @@ impl<E: Env> ReadPlan<E> {
         }
         if let (Some(from_at), Some(limit_at), Some(log)) =
             (from_position, limit_position, active.log_if_open())
-            && !(request.include_aborted_txns && segments.has_txn_index())
+            && !(request.include_aborted_txns && active.txn_index().is_some())
         {
             // The end of the first batch is needed only when the size limit cuts the slice.
             let available = limit_at - from_at;
@@ -216,6 +227,14 @@ impl<E: Env> ReadPlan<E> {
                 return ReadPlan::Ready(slice);
             }
         }
+
+        // A full response names many more partitions, whose files need not be opened.
+        if !request.at_least_one && (request.bytes_max as usize) < HEADER_BYTES {
+            let has_more = limit > segments.range_of(from, log_end).1;
+            let slice = FileSlice { available: u32::MAX, has_more, ..FileSlice::empty() };
+            return ReadPlan::Ready(slice);
+        }
+
         let request = ReadRequest { limit, ..*request };
         let view = segments.view(log_end, [from, limit]);
         let lookup = IndexLookup { view, request, has_gaps, from_position, limit_position };
@@ -246,8 +265,8 @@ impl<E: Env> IndexLookup<E> {
             let part = self.view.segment_for(from);
             let known = if part.is_active { self.from_position } else { None };
             if let Some(mut slice) = self.find(&part, from, known).await? {
-                if self.request.include_aborted_txns {
-                    slice.aborted_txns = self.aborted(&part).await?;
+                if self.request.include_aborted_txns && slice.len > 0 {
+                    slice.aborted_txns = Box::pin(self.aborted(&part, &slice)).await?;
                 }
                 return Ok(slice);
             }
@@ -255,6 +274,11 @@ impl<E: Env> IndexLookup<E> {
             from = part.end;
         }
         Ok(FileSlice::empty())
+    }
+
+    /// To be asked after `resolve`.
+    pub(crate) fn index_fault(&self) -> Option<IndexFault> {
+        self.view.index_fault.get().copied()
     }
 
     async fn find(
@@ -301,10 +325,21 @@ impl<E: Env> IndexLookup<E> {
         Ok(Some(FileSlice { file, at, len, available, aborted_txns: Vec::new(), has_more }))
     }
 
-    /// Aborted transactions that overlap the segment from the offset on. Some may begin after the slice,
-    /// which does no harm.
-    async fn aborted(&self, part: &SegmentView) -> Result<Vec<AbortedTxn>, ReadError> {
-        self.view.aborted_txns(self.request.from.max(part.base), part.end).await
+    /// The aborted transactions that overlap the slice. Some may begin between its end and the next
+    /// index entry, which does no harm.
+    async fn aborted(
+        &self,
+        part: &SegmentView,
+        slice: &FileSlice<E>,
+    ) -> Result<Vec<AbortedTxn>, ReadError> {
+        let mut upper = self.request.limit.min(part.end);
+        if slice.len < slice.available && self.view.has_txn_index_from(part) {
+            let log = slice.file.as_ref().expect("a slice with records has a file");
+            let after = self.view.offset_after(part, log, slice.at + u64::from(slice.len)).await?;
+            upper = after.map_or(upper, |after| after.min(upper));
+        }
+
+        self.view.aborted_txns(self.request.from.max(part.base), upper).await
     }
 }
 
@@ -332,7 +367,14 @@ impl<E: Env> LogView<E> {
 
     pub fn active_segment(&self) -> SegmentView {
         let ActiveSegmentView { base, txn_index, .. } = self.active;
-        SegmentView { base, end: self.end, is_active: true, txn_index, expected_timestamp_ms: None }
+        SegmentView {
+            base,
+            end: self.end,
+            is_active: true,
+            txn_index,
+            expected_timestamp_ms: None,
+            largest_timestamp: None,
+        }
     }
 
     /// The segment with this index. The active one comes after the closed ones.
@@ -345,6 +387,7 @@ impl<E: Env> LogView<E> {
             is_active: false,
             txn_index: closed.txn_index,
             expected_timestamp_ms: closed.expected_timestamp_ms,
+            largest_timestamp: closed.largest_timestamp,
         }
     }
 
@@ -385,26 +428,81 @@ impl<E: Env> LogView<E> {
     ) -> Result<Option<(u64, BatchHeader)>, ReadError> {
         let relative = u32::try_from(offset.0 - part.base.0).unwrap_or(0);
         let mut scanner = BatchScanner::new(log.clone(), 0, size);
+        let mut start = 0;
         if let Some(entry) = self.floor(part, relative).await? {
-            scanner.seek(u64::from(entry.position));
-            let named = part.base.plus(entry.last.into());
-            let right =
-                matches!(scanner.header().await?, Step::Batch(b) if b.last_offset() == named);
-            // If the index entry is wrong, the search starts at the beginning of the segment.
-            scanner.seek(if right { entry.position.into() } else { 0 });
+            match self.confirm_entry(part, &mut scanner, entry).await? {
+                Some(_) => start = entry.position.into(),
+                None => scanner.seek(0),
+            }
         }
+
         loop {
             match scanner.header().await? {
                 Step::Batch(batch) if batch.last_offset() >= offset => {
                     return Ok(Some((scanner.at(), batch)));
                 }
-                Step::Batch(batch) => scanner.skip(&batch),
+                Step::Batch(batch) => {
+                    if scanner.at() - start > UNINDEXED_BYTES_MAX {
+                        self.index_fault.get_or_init(|| IndexFault::Sparse(part.base));
+                    }
+                    scanner.skip(&batch);
+                }
                 Step::End => return Ok(None),
                 Step::Invalid(_) => {
                     return Err(ReadError::Damaged { base: part.base, at: scanner.at() });
                 }
             }
         }
+    }
+
+    /// Moves `scanner` to the batch that `entry` names. `None` if the entry is wrong.
+    pub(super) async fn confirm_entry(
+        &self,
+        part: &SegmentView,
+        scanner: &mut BatchScanner<FileOf<E>>,
+        entry: OffsetEntry,
+    ) -> io::Result<Option<BatchHeader>> {
+        scanner.seek(entry.position.into());
+        let named = scanner.skip_to_named(part.base.plus(entry.last.into())).await?;
+        if named.is_none() {
+            self.note_wrong_index(part);
+        }
+        Ok(named)
+    }
+
+    pub(super) fn note_wrong_index(&self, part: &SegmentView) {
+        self.index_fault.get_or_init(|| IndexFault::Wrong(part.base));
+    }
+
+    /// An offset above those of all batches that begin before `position`, and near them. `None` if
+    /// the index tells none.
+    async fn offset_after(
+        &self,
+        part: &SegmentView,
+        log: &FileOf<E>,
+        position: u64,
+    ) -> Result<Option<Offset>, ReadError> {
+        if self.unwritten.contains_key(&part.base) {
+            return Ok(None);
+        }
+        let Some(file) = self.open_index(part.base, FileKind::Index)? else { return Ok(None) };
+
+        let entries_max = if part.is_active { self.active.offsets_written } else { u32::MAX };
+        let found = index::ceiling_position(&file, entries_max, position).await;
+        let Some(entry) = ignore_unreadable(found)? else { return Ok(None) };
+
+        // The batch is behind the slice, so a bad sector in it must not fail the read.
+        let size = if part.is_active { self.active.size.into() } else { log.len()? };
+        let mut scanner = BatchScanner::new(log.clone(), 0, size);
+        let named = ignore_unreadable(self.confirm_entry(part, &mut scanner, entry).await)?;
+        Ok(named.map(|batch| batch.base_offset()))
+    }
+
+    /// Whether this segment or a later one has aborted transactions.
+    fn has_txn_index_from(&self, part: &SegmentView) -> bool {
+        let first = self.closed.partition_point(|closed| closed.base < part.base);
+        self.active.txn_index.is_some()
+            || self.closed[first..].iter().any(|closed| closed.txn_index.is_some())
     }
 
     /// Checks that no records are missing between the last batch of a closed segment and the next one.
@@ -484,7 +582,7 @@ impl<E: Env> LogView<E> {
         let mut found = Vec::new();
         let mut next = Some(self.segment_for(from));
         while let Some(part) = next {
-            for entry in self.aborted_in(&part).await? {
+            for entry in self.aborted_near(&part, from..upper).await? {
                 if entry.last >= from && entry.first < upper {
                     found.push(entry);
                 }
@@ -497,6 +595,7 @@ impl<E: Env> LogView<E> {
         Ok(found)
     }
 
+    /// All entries of the segment's transaction index.
     pub(super) async fn aborted_in(
         &self,
         part: &SegmentView,

@@ -94,6 +94,21 @@ impl<F: File> BatchScanner<F> {
         Ok(Step::Batch(header))
     }
 
+    /// Moves from the position of an index entry to the batch that ends at its offset, `named`.
+    /// `None` if the entry is wrong.
+    ///
+    /// That is the first batch, except in the files of a Kafka without the fix of KAFKA-806. Its
+    /// entries have the first position of an append, and the last offset.
+    pub(super) async fn skip_to_named(&mut self, named: Offset) -> io::Result<Option<BatchHeader>> {
+        loop {
+            match self.header().await? {
+                Step::Batch(batch) if batch.last_offset() < named => self.skip(&batch),
+                Step::Batch(batch) if batch.last_offset() == named => return Ok(Some(batch)),
+                _ => return Ok(None),
+            }
+        }
+    }
+
     /// The header at the scanner's position in the segment at `base`, if its batch is intact. `None`
     /// at the end.
     pub async fn verified_header(

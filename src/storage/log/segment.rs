@@ -86,6 +86,26 @@ pub struct ClosedSegment {
     pub expected_timestamp_ms: Option<i64>,
     /// `None` if an earlier process has closed the segment, and it was not measured yet.
     pub measured: Option<Measured>,
+    /// The length of its file at the start, which tells its size until it is measured.
+    pub(super) found_bytes: Option<u64>,
+    /// `None` until the segment is measured, and if it is damaged.
+    pub(super) largest_timestamp: Option<LargestTimestamp>,
+    /// A search has asked for new indexes, which none does a second time.
+    pub(super) has_index_fault: bool,
+}
+
+/// The largest timestamp of the batches of a segment, or -1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct LargestTimestamp {
+    pub ms: i64,
+    /// If not, it is the last one of the time index, and the batches after it were not all read.
+    pub is_checked: bool,
+}
+
+impl LargestTimestamp {
+    pub fn checked(ms: i64) -> LargestTimestamp {
+        LargestTimestamp { ms, is_checked: true }
+    }
 }
 
 impl ClosedSegment {
@@ -97,16 +117,34 @@ impl ClosedSegment {
         aborted: &[AbortedTxn],
     ) -> ClosedSegment {
         ClosedSegment {
-            base,
             txn_index: (!aborted.is_empty()).then(|| TxnChecksum::of(&txn_index::encode(aborted))),
             expected_timestamp_ms: Some(index.largest_timestamp_ms()),
             measured: Some(measured),
+            largest_timestamp: Some(LargestTimestamp::checked(index.largest_timestamp_ms())),
+            ..ClosedSegment::found(base)
         }
     }
 
     /// A segment of which only the name is known yet.
     pub(super) fn found(base: Offset) -> ClosedSegment {
-        ClosedSegment { base, txn_index: None, expected_timestamp_ms: None, measured: None }
+        ClosedSegment {
+            base,
+            txn_index: None,
+            expected_timestamp_ms: None,
+            measured: None,
+            found_bytes: None,
+            largest_timestamp: None,
+            has_index_fault: false,
+        }
+    }
+
+    pub(super) fn size_bytes(&self) -> Option<u64> {
+        self.measured.map(|measured| measured.bytes).or(self.found_bytes)
+    }
+
+    /// Whether its age is that of the time index alone.
+    pub(super) fn has_unchecked_timestamp(&self) -> bool {
+        self.largest_timestamp.is_some_and(|largest| !largest.is_checked)
     }
 }
 

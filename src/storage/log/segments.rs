@@ -4,7 +4,7 @@
 
 use std::io::{self, IoSlice};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use crate::env::disk::{Disk, File, Open};
 use crate::env::{Branches, Env, FileOf};
@@ -19,7 +19,10 @@ use crate::log::read::{ActiveSegmentView, LogView, SegmentView};
 use crate::log::recovery::listing;
 use crate::log::recovery::load::{self, LoadedSegment};
 use crate::log::retention::SegmentSummary;
-use crate::log::segment::{ClosedSegment, FileKind, Measured, deleted_segment_path, segment_path};
+use crate::log::segment::{
+    ClosedSegment, FileKind, LargestTimestamp, Measured, deleted_segment_path, segment_path,
+};
+use crate::log::txn_blocks::TxnBlocks;
 use crate::log::txn_index::TxnChecksum;
 use crate::log::unwritten_indexes::UnwrittenIndexes;
 use crate::log::write_error::is_out_of_resources;
@@ -44,6 +47,7 @@ pub struct Segments<E: Env> {
     closed: Arc<Vec<ClosedSegment>>,
     active: ActiveSegment<FileOf<E>>,
     unwritten_indexes: Arc<UnwrittenIndexes>,
+    txn_blocks: Arc<TxnBlocks>,
 }
 
 impl<E: Env> Segments<E> {
@@ -55,7 +59,8 @@ impl<E: Env> Segments<E> {
         unwritten_indexes: Arc<UnwrittenIndexes>,
     ) -> Segments<E> {
         let (env, dir, closed) = (env.clone(), dir.into(), Arc::new(closed));
-        let segments = Segments { env, dir, closed, active, unwritten_indexes };
+        let txn_blocks = Arc::default();
+        let segments = Segments { env, dir, closed, active, unwritten_indexes, txn_blocks };
         segments.check();
         segments
     }
@@ -63,14 +68,15 @@ impl<E: Env> Segments<E> {
     /// See `Log::pack`. A log with unwritten indexes waits for a checkpoint, so it is not idle.
     #[must_use]
     pub fn pack(&self, parent: &Path, to: &mut Packer<'_>) -> Option<()> {
-        let Segments { env: _, dir, closed, active, unwritten_indexes } = self;
+        let Segments { env: _, dir, closed, active, unwritten_indexes, txn_blocks } = self;
         let name = dir.strip_prefix(parent).ok().filter(|_| unwritten_indexes.is_empty())?;
-        to.put(&(name, active, &**closed))
+        to.put(&(name, active, &**closed, &**txn_blocks))
     }
 
     pub fn unpack(env: &E, parent: &Path, from: &mut Unpacker<'_>) -> Segments<E> {
-        let (name, active, closed): (&Path, _, _) = from.take();
-        Segments::new(env, &parent.join(name), closed, active, Arc::default())
+        let (name, active, closed, txn_blocks): (&Path, _, _, _) = from.take();
+        let segments = Segments::new(env, &parent.join(name), closed, active, Arc::default());
+        Segments { txn_blocks: Arc::new(txn_blocks), ..segments }
     }
 
     pub fn env(&self) -> &E {
@@ -151,7 +157,9 @@ impl<E: Env> Segments<E> {
             closed: self.closed.clone(),
             active: ActiveSegmentView::new(&self.active, requested),
             unwritten: self.unwritten_indexes.clone(),
+            txn_blocks: self.txn_blocks.clone(),
             end: log_end,
+            index_fault: OnceLock::new(),
         }
     }
 
@@ -161,35 +169,86 @@ impl<E: Env> Segments<E> {
         unmeasured.map(|closed| closed.base).collect()
     }
 
-    /// Stores the size and age of a segment. Returns false if it does not exist any more.
-    pub fn set_measured(&mut self, base: Offset, measured: Measured) -> bool {
-        let found = self.closed.binary_search_by_key(&base, |closed| closed.base);
-        if let Ok(at) = found {
-            Arc::make_mut(&mut self.closed)[at].measured = Some(measured);
+    /// The first segment from the one with `from` on whose age is unchecked, among those that seem
+    /// to have only records before `before_ms`. The search ends at a segment that does not.
+    pub(super) fn first_unchecked(&self, from: Offset, before_ms: i64) -> Option<Offset> {
+        let first = self.closed.partition_point(|closed| closed.base <= from).saturating_sub(1);
+        let seems_old = |closed: &&ClosedSegment| {
+            closed.measured.is_some_and(|measured| measured.largest_timestamp_ms < before_ms)
+        };
+
+        let mut old = self.closed[first..].iter().take_while(seems_old);
+        old.find(|closed| closed.has_unchecked_timestamp()).map(|closed| closed.base)
+    }
+
+    /// Stores the size and age of a segment. Returns false if it does not exist any more, or was
+    /// replaced by one of which all is known.
+    pub(super) fn set_measured(
+        &mut self,
+        base: Offset,
+        measured: Measured,
+        largest_timestamp: Option<LargestTimestamp>,
+    ) -> bool {
+        let Some(closed) = self.closed_mut(base) else { return false };
+        let is_checked = closed.largest_timestamp.is_some_and(|largest| largest.is_checked);
+        if is_checked && closed.measured.is_some() {
+            return false;
         }
-        found.is_ok()
+
+        closed.measured = Some(measured);
+        closed.largest_timestamp = largest_timestamp;
+        true
+    }
+
+    /// Returns whether the segment exists, and had no such fault before.
+    pub(super) fn set_index_fault(&mut self, base: Offset) -> bool {
+        if base == self.active.base() {
+            return !std::mem::replace(&mut self.active.has_index_fault, true);
+        }
+
+        self.closed_mut(base)
+            .is_some_and(|closed| !std::mem::replace(&mut closed.has_index_fault, true))
+    }
+
+    fn closed_mut(&mut self, base: Offset) -> Option<&mut ClosedSegment> {
+        let at = self.closed.binary_search_by_key(&base, |closed| closed.base).ok()?;
+        Some(&mut Arc::make_mut(&mut self.closed)[at])
     }
 
     /// Stores what the batches of a closed segment have shown. Returns whether that is news.
     pub(super) fn set_largest_timestamp(&mut self, base: Offset, timestamp_ms: i64) -> bool {
-        let Ok(at) = self.closed.binary_search_by_key(&base, |closed| closed.base) else {
-            return false;
-        };
+        let Some(closed) = self.closed_mut(base) else { return false };
 
-        let closed = &mut Arc::make_mut(&mut self.closed)[at];
+        closed.largest_timestamp = Some(LargestTimestamp::checked(timestamp_ms));
         if let Some(measured) = closed.measured.as_mut().filter(|_| timestamp_ms >= 0) {
             measured.largest_timestamp_ms = timestamp_ms;
         }
         closed.expected_timestamp_ms.replace(timestamp_ms) != Some(timestamp_ms)
     }
 
-    /// Bytes of records on the disk, without segments that were not measured yet.
+    /// Bytes of records on the disk, without segments whose size is unknown.
     pub fn size_bytes(&self) -> u64 {
-        let closed = self.closed.iter().filter_map(|closed| closed.measured);
-        closed.map(|measured| measured.bytes).sum::<u64>() + u64::from(self.active.size())
+        let closed = self.closed.iter().filter_map(ClosedSegment::size_bytes);
+        closed.sum::<u64>() + u64::from(self.active.size())
     }
 
-    /// The segments, for retention. `None` if one was not measured yet.
+    pub(super) fn is_size_known(&self) -> bool {
+        self.closed.iter().all(|closed| closed.size_bytes().is_some())
+    }
+
+    /// As `summaries`, for a decision that removes records. A segment whose age is unchecked counts
+    /// as new.
+    pub(super) fn checked_summaries(&self, log_end: Offset) -> Option<Vec<SegmentSummary>> {
+        let mut summaries = self.summaries(log_end)?;
+        for (summary, closed) in summaries.iter_mut().zip(self.closed.iter()) {
+            if closed.has_unchecked_timestamp() {
+                summary.largest_timestamp_ms = i64::MAX;
+            }
+        }
+        Some(summaries)
+    }
+
+    /// The sizes and ages of the segments. `None` if one was not measured yet.
     pub fn summaries(&self, log_end: Offset) -> Option<Vec<SegmentSummary>> {
         let measured = self.closed.iter().map(|closed| closed.measured);
         let ends = self.bases().skip(1).chain([log_end]);
@@ -351,6 +410,7 @@ impl<E: Env> Segments<E> {
     /// To be called when the segments before `base` were deleted.
     pub fn delete_before(&mut self, base: Offset) {
         Arc::make_mut(&mut self.closed).retain(|closed| closed.base >= base);
+        self.txn_blocks.retain(|at| at >= base);
         if self.has_unwritten_indexes() {
             Arc::make_mut(&mut self.unwritten_indexes).retain(|at, _| *at >= base);
         }
@@ -371,6 +431,7 @@ impl<E: Env> Segments<E> {
         let closed = Arc::make_mut(&mut self.closed);
         let from = closed.partition_point(|closed| closed.base < by.base);
         closed.splice(from..from + old.len(), [by]);
+        self.txn_blocks.retain(|base| !old.contains(&base));
         self.check();
     }
 
@@ -454,6 +515,7 @@ impl<E: Env> Segments<E> {
             return Ok(());
         }
 
+        self.txn_blocks.retain(|base| !goes(base));
         self.discard(self.active.base())?;
         while let Some(last) = self.closed.last().filter(|last| goes(last.base)) {
             self.discard(last.base)?;

@@ -27,6 +27,7 @@ mod crash;
 mod damage;
 mod files;
 mod full;
+mod growth;
 mod model;
 mod repair;
 

@@ -4,7 +4,9 @@
 //! batch is decompressed. All of it happens outside the lock, on a view of the log.
 
 use crate::env::{Env, FileOf};
-use crate::log::index;
+use crate::log::index::{self, UNINDEXED_BYTES_MAX};
+use crate::log::index_check::IndexFault;
+use crate::log::largest_timestamp::TimeCheck;
 use crate::log::read::{LogView, ReadError, SegmentView, ignore_unreadable};
 use crate::log::scan::BatchScanner;
 use crate::log::segment::FileKind;
@@ -39,6 +41,11 @@ impl<E: Env> TimestampLookup<E> {
     /// The start of the log when this was created.
     pub fn start(&self) -> Offset {
         self.start
+    }
+
+    /// To be asked after a search.
+    pub(crate) fn index_fault(&self) -> Option<IndexFault> {
+        self.view.index_fault.get().copied()
     }
 
     /// The first record below `limit` with a timestamp of `timestamp_ms` or later. `None` when
@@ -107,8 +114,9 @@ impl<E: Env> TimestampLookup<E> {
         if part.is_active {
             return Ok(self.view.active.max_timestamp_ms);
         }
-        let largest_ms = match self.view.largest_timestamp(part, self.has_gaps).await {
-            Ok(largest_ms) => largest_ms,
+        let largest = self.view.largest_timestamp(part, self.has_gaps, TimeCheck::Quick).await;
+        let largest_ms = match largest {
+            Ok(largest) => largest.ms,
             // The records are damaged, and not their index. Searches for other times go on.
             Err(error @ (ReadError::Damaged { .. } | ReadError::SegmentMissing)) => {
                 self.view.last_time_entry(part.base).await?.ok_or(error)?.timestamp_ms
@@ -146,11 +154,33 @@ impl<E: Env> TimestampLookup<E> {
                 let batch = scanner.batch(&header, BATCH_BYTES_MAX).await?;
                 let found = batch.and_then(|batch| first_record(&batch, timestamp_ms, self.start));
                 if found.is_some() {
+                    if scanner.at() - at > UNINDEXED_BYTES_MAX {
+                        self.check_time_index(part, header.max_timestamp_ms()).await?;
+                    }
                     return Ok(found);
                 }
             }
             scanner.skip(&header);
         }
+    }
+
+    /// After a long way to a batch with `timestamp_ms`. Unordered timestamps explain that too, but
+    /// not a time index that ends before it, or with another timestamp than the largest.
+    async fn check_time_index(
+        &self,
+        part: &SegmentView,
+        timestamp_ms: i64,
+    ) -> Result<(), ReadError> {
+        if part.is_active || self.view.unwritten.contains_key(&part.base) {
+            return Ok(());
+        }
+
+        let last = self.view.last_time_entry(part.base).await?;
+        let indexed_ms = last.map_or(0, |entry| entry.timestamp_ms);
+        if indexed_ms < timestamp_ms || Some(indexed_ms) != self.largest(part).await? {
+            self.view.note_wrong_index(part);
+        }
+        Ok(())
     }
 
     /// A search that found nothing must not go on behind lost records.
@@ -180,6 +210,9 @@ impl<E: Env> TimestampLookup<E> {
 
         let (log, size) = self.view.open_log(part)?;
         let confirmed = self.view.confirm_time(part, &log, size, entry).await?;
+        if confirmed.is_none() {
+            self.view.note_wrong_index(part);
+        }
         Ok(if confirmed.is_some() { after(entry) } else { part.base })
     }
 }

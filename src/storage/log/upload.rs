@@ -18,6 +18,11 @@ impl<E: Env> Log<E> {
         self.segments.summaries(self.end())
     }
 
+    /// As `summaries`, for a decision that removes records; see `begin_check_age`.
+    pub(crate) fn checked_summaries(&self) -> Option<Vec<SegmentSummary>> {
+        self.segments.checked_summaries(self.end())
+    }
+
     /// Those that overlap `from..to`. They are read outside the lock.
     pub fn aborted_txns(
         &self,

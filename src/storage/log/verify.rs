@@ -12,6 +12,7 @@ use crate::env::{Env, FileOf};
 use crate::log::Log;
 use crate::log::epochs::LeaderEpochs;
 use crate::log::read::{LogView, ReadError, SegmentView};
+use crate::log::scan::BatchScanner;
 use crate::log::write_error::is_out_of_resources;
 use crate::protocol::records::batch::{Batch, BatchError, BatchHeader};
 use crate::types::{LeaderEpoch, Offset};
@@ -172,10 +173,13 @@ impl<E: Env> SegmentVerifier<E> {
         let mut relative = u32::try_from(offset.0 - base.0).unwrap_or(0);
         for _ in 0..INDEX_ENTRIES_TRIED {
             let Ok(Some(entry)) = self.view.floor(&self.segment, relative).await else { return };
-            if let Ok(batch) = self.file.batch(entry.position.into()).await
-                && batch.last_offset() == base.plus(entry.last.into())
+            let Some(file) = self.file.handle() else { return };
+
+            let mut scanner = BatchScanner::new(file.clone(), 0, self.file.size());
+            if let Ok(Some(_)) = self.view.confirm_entry(&self.segment, &mut scanner, entry).await
+                && let Ok(batch) = self.file.batch(scanner.at()).await
             {
-                self.resume(entry.position.into(), batch.base_offset());
+                self.resume(scanner.at(), batch.base_offset());
                 return;
             }
             relative = entry.last.saturating_sub(1);

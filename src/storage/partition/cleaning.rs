@@ -134,6 +134,11 @@ impl Partition {
         let now_ms = self.env.clock().wall_ms();
         let before = |lag_ms: i64| now_ms.saturating_sub(lag_ms);
         let min_lag_ms = Some(config.min_compaction_lag_ms).filter(|lag_ms| *lag_ms > 0);
+        if let Some(lag_ms) = min_lag_ms {
+            let first_dirty = self.lock().log.first_dirty();
+            while self.check_age(first_dirty, before(lag_ms).saturating_add(1)).await? {}
+        }
+
         let (range, segments, truncations) = {
             let state = self.lock();
             let stable_end = state.log.last_stable_offset(state.replica.high_watermark());

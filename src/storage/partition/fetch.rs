@@ -104,14 +104,21 @@ impl Partition {
         self.plan_read(&mut self.lock(), params)
     }
 
+    /// Whether a read would need more than memory to find its records.
+    pub fn needs_search(&self, params: &FetchParams) -> bool {
+        !matches!(self.read(params), Ok(LogReadInfo { plan: ReadPlan::Ready(_), .. }))
+    }
+
     /// Plans a read and resolves it.
     pub async fn find_records(&self, params: &FetchParams) -> Result<FoundRecords, FetchError> {
         loop {
             let replacements;
+            let version;
             let readable_end;
             let mut log = {
                 let mut state = self.lock();
                 replacements = state.replacements;
+                version = state.layout_version();
                 let log = self.plan_read(&mut state, params)?;
                 let has_records = log.diverging.is_none() && !log.is_at_end;
                 readable_end =
@@ -135,6 +142,9 @@ impl Partition {
             if !self.is_lookup_outdated(replacements) {
                 let slice =
                     found.map_err(|error| self.on_read_error(params.fetch_offset, &error))?;
+                if let Some(fault) = lookup.index_fault() {
+                    self.report_index_fault(fault, version);
+                }
                 return Ok(FoundRecords { log, slice: cut_before_hole(slice, readable_end) });
             }
         }

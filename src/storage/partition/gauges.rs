@@ -14,7 +14,7 @@ pub struct Gauges {
     pub start: Offset,
     pub high_watermark: Offset,
     pub end: Offset,
-    /// `None` until all segments were measured.
+    /// `None` while the size of a segment is unknown.
     pub size_bytes: Option<u64>,
     pub segments: usize,
     /// The idempotent and transactional producers whose state the log keeps.
@@ -71,7 +71,7 @@ impl State {
             start: self.known_start().unwrap_or(self.log.start()),
             high_watermark: self.replica.high_watermark(),
             end: self.log.end(),
-            size_bytes: self.log.begin_measure().is_none().then(|| self.log.size_bytes()),
+            size_bytes: self.log.known_size_bytes(),
             segments: self.log.segment_count(),
             producers: self.log.producers().iter().len(),
             min_isr: self.config.min_insync_replicas,

@@ -1,12 +1,16 @@
 //! Rebuilds the indexes of a log in use: when a read finds one corrupt, and behind the scrubber.
 
 use std::ops::Range;
+use std::sync::Arc;
 
+use crate::env::Env;
+use crate::env::clock::Clock;
 use crate::env::erased::DynEnv;
-use crate::log::index_check::{IndexCheck, SegmentToCheck};
+use crate::log::index_check::{IndexCheck, IndexFault, SegmentToCheck};
 use crate::log::read::ReadError;
 use crate::log::write_error::WriteError;
 use crate::partition::Partition;
+use crate::partition::corruption::LayoutVersion;
 use crate::types::Offset;
 
 /// How often a check of the active segment reads on, because more transactions were aborted.
@@ -56,11 +60,45 @@ impl Partition {
     }
 
     /// Reads the segment at `base`, and replaces those of its indexes that are wrong.
-    pub async fn rebuild_indexes(&self, base: Offset) {
+    pub async fn rebuild_indexes(self: &Arc<Self>, base: Offset) {
         let Some(_stays) = self.hold_directory() else { return };
         let _alone = self.hold_segments().await;
+
+        self.roll_for_index_fault(base);
         // The caller knows of the corrupt batches.
         let _ = self.check_indexes(base).await;
+    }
+
+    /// To be called when a search that began at `version` has done without an index. The fault may
+    /// be that of a batch, so the segment is surveyed before `rebuild_indexes`.
+    pub(super) fn report_index_fault(&self, fault: IndexFault, version: LayoutVersion) {
+        let mut state = self.lock();
+        if state.layout_version() != version || state.unavailable.is_some() {
+            return;
+        }
+
+        if let Some(base) = state.log.on_index_fault(fault) {
+            self.queue_survey(&mut state, base);
+        }
+    }
+
+    /// Only the indexes of a closed segment can be replaced. If the log cannot roll now, they wait
+    /// for the scrubber.
+    fn roll_for_index_fault(self: &Arc<Self>, base: Offset) {
+        let now_ms = self.env.clock().wall_ms();
+        let mut state = self.lock();
+        let may_roll = state.unavailable.is_none() && state.truncation.is_none();
+        if !may_roll || !state.log.has_active_index_fault(base) {
+            return;
+        }
+
+        if let Err(error) = state.log.roll_for_cleaning(now_ms) {
+            return self.take_offline_if_failed(&state, &error);
+        }
+
+        // If the flush is refused, the directory is offline, which it reports itself.
+        self.mark_changed(&mut state);
+        let _ = self.flusher.request_flush(self);
     }
 
     /// Whether a read has failed because of an index that is right now, and can be retried.

@@ -107,13 +107,20 @@ impl Partition {
         timestamp_ms: Option<i64>,
         params: ListOffsetsParams,
     ) -> Result<Option<ListedOffset>, ListOffsetsError> {
+        // Afterwards the largest timestamp of each segment is in memory. Without that, the search
+        // reads them itself, and reports what fails.
+        self.lock().check_listable(params)?;
+        let _ = Box::pin(self.measure()).await;
+
         loop {
             let limit;
             let replacements;
+            let version;
             let lookup = {
                 let state = self.lock();
                 limit = state.last_fetchable_offset(params)?;
                 replacements = state.replacements;
+                version = state.layout_version();
                 state.log.timestamp_lookup()
             };
 
@@ -129,8 +136,13 @@ impl Partition {
                 continue;
             }
 
+            if let Some(fault) = lookup.index_fault().filter(|_| found.is_ok()) {
+                self.report_index_fault(fault, version);
+            }
+
             match found.map_err(|error| self.on_read_error(lookup.start(), &error)) {
                 Err(FetchError::Offloaded | FetchError::OutOfRange(_)) => {}
+                Ok(Some(found)) if self.lock().has_deleted(found.offset, lookup.start()) => {}
                 found => return Ok(found?.map(ListedOffset::from)),
             }
         }
@@ -138,6 +150,12 @@ impl Partition {
 }
 
 impl State {
+    /// Whether `offset` was deleted since the log began at `start_before`. The object store may still
+    /// have a record that has left the disk.
+    fn has_deleted(&self, offset: Offset, start_before: Offset) -> bool {
+        (start_before..self.log.start()).contains(&offset) && !self.config.is_tiered()
+    }
+
     fn check_listable(&self, params: ListOffsetsParams) -> Result<(), FetchError> {
         self.check_readable_by(params.current_epoch, params.leader_only)
     }

@@ -29,6 +29,10 @@ use crate::types::{LeaderEpoch, Offset};
 /// In DeleteRecords this offset stands for the high watermark.
 pub const HIGH_WATERMARK: i64 = -1;
 
+/// The age of a segment is checked so long before it expires, because the deletion reads the clock
+/// later than the check.
+const AGE_CHECK_LEAD_MS: i64 = 60_000;
+
 impl Partition {
     pub fn log_start(&self) -> Offset {
         self.lock().log.start()
@@ -196,8 +200,41 @@ impl Partition {
             return Ok(bytes);
         }
 
+        if let Some(bytes) = self.lock().log.known_size_bytes() {
+            return Ok(bytes);
+        }
+
         self.measure().await?;
         Ok(self.lock().log.size_bytes())
+    }
+
+    /// Checks the age of the next segment that seems to have expired, so that retention may delete
+    /// it. Returns false if none needs that.
+    pub(crate) async fn check_expiring_segment(&self) -> io::Result<bool> {
+        self.measure().await?;
+
+        let retention_ms = {
+            let state = self.lock();
+            let rules = state.log.config();
+            match state.config.is_tiered() {
+                true => state.config.local_retention().0,
+                false => rules.retention_ms.filter(|_| rules.cleanup_delete),
+            }
+        };
+        let Some(retention_ms) = retention_ms else { return Ok(false) };
+
+        let soon_ms = self.env.clock().wall_ms().saturating_add(AGE_CHECK_LEAD_MS);
+        self.check_age(Offset(0), soon_ms.saturating_sub_unsigned(retention_ms)).await
+    }
+
+    /// See `Log::begin_check_age`. Returns false if no segment needs that.
+    pub(super) async fn check_age(&self, from: Offset, before_ms: i64) -> io::Result<bool> {
+        let Some(_stays) = self.hold_directory() else { return Ok(false) };
+        let checking = self.lock().log.begin_check_age(from, before_ms);
+        let Some(checking) = checking else { return Ok(false) };
+
+        self.on_measured(checking.execute().await?);
+        Ok(true)
     }
 
     pub(super) async fn measure(&self) -> io::Result<()> {

@@ -177,7 +177,7 @@ impl State {
         &mut self,
         now_ms: i64,
     ) -> io::Result<Option<SegmentDeletion<DynEnv>>> {
-        let Some(segments) = self.log.summaries() else { return Ok(None) };
+        let Some(segments) = self.log.checked_summaries() else { return Ok(None) };
         let (start, high_watermark) = (self.log.start(), self.replica.high_watermark());
         let expired = |(retention_ms, retention_bytes), limit| {
             let rules = LogConfig { retention_ms, retention_bytes, ..LogConfig::default() };

@@ -3,6 +3,7 @@
 //! Checkpoints are written every `log.flush.offset.checkpoint.interval.ms` while there are new records, and earlier
 //! when there are many.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use crate::directory::disk_errors::DISK_FULL_RETRY_INTERVAL;
 use crate::env::clock::Clock;
 use crate::env::{Branches, Env};
 use crate::log::write_error::{WriteError, is_disk_full};
+use crate::partition::Partition;
 use crate::storage::checkpoint::CheckpointOutcome;
 use crate::storage::replicas::HostedPartition;
 use crate::storage::{Change, Storage};
@@ -191,17 +193,27 @@ impl Storage {
     /// The caller holds the directory's `work`.
     pub(super) async fn apply_retention(&self, hosted: &HostedPartition) {
         let HostedPartition { partition, directory } = hosted;
-        if directory.flusher.offline().is_some() {
-            return;
-        }
-        match partition.delete_old_segments().await {
-            Ok(0) => {}
-            Ok(segments) => {
-                debug!(%partition, segments, "deleted old segments");
-                self.report(Change::LogStart(partition));
+        while directory.flusher.offline().is_none() {
+            match self.delete_next_segments(partition).await {
+                // Each check may read much of a segment, which a stop must not wait for.
+                Ok(has_checked) if has_checked && !self.is_stopping() => {}
+                Ok(_) => return,
+                Err(error) => return warn!(%partition, %error, "cannot delete old segments"),
             }
-            Err(error) => warn!(%partition, %error, "cannot delete old segments"),
         }
+    }
+
+    /// Deletes expired segments up to the second one whose age is unchecked. Returns whether it has
+    /// checked one.
+    async fn delete_next_segments(&self, partition: &Arc<Partition>) -> io::Result<bool> {
+        let has_checked = !self.is_stopping() && partition.check_expiring_segment().await?;
+
+        let segments = partition.delete_old_segments().await?;
+        if segments > 0 {
+            debug!(%partition, segments, "deleted old segments");
+            self.report(Change::LogStart(partition));
+        }
+        Ok(has_checked)
     }
 
     async fn expire_producers_periodically(self: Arc<Self>, directory: Arc<LogDirectory>) {

@@ -12,6 +12,7 @@ use crate::log::LogConfig;
 use crate::log::atomic_write::write_atomically;
 use crate::log::epochs::LeaderEpochs;
 use crate::log::index::{self, OffsetEntry, SegmentIndex, TimeEntry};
+use crate::log::largest_timestamp::TIME_CHECK_BYTES_MAX;
 use crate::log::read::ignore_unreadable;
 use crate::log::recovery::listing::SegmentFiles;
 use crate::log::scan::{BatchScanner, Step};
@@ -64,7 +65,7 @@ struct Entry {
     position: u64,
     /// The first offset of the batch, or the segment's base for the first batch.
     start: Offset,
-    /// The last offset of the batch, which is in the index entry.
+    /// The offset in the index entry. The batches up to it need no new one.
     last: Option<u32>,
     index: SegmentIndex,
     /// The index must be rebuilt from here on.
@@ -73,9 +74,6 @@ struct Entry {
 
 /// Segments are much smaller, so later bytes are not part of one.
 const SEGMENT_BYTES_MAX: u64 = i32::MAX as u64;
-
-/// How far a start looks for larger timestamps behind the last entry of a time index.
-const TIME_CHECK_BYTES_MAX: u64 = 1 << 20;
 
 /// Loads a segment after a clean shutdown: reads only its end, up to `limit`.
 pub async fn load_tail<E: Env>(
@@ -372,7 +370,7 @@ impl Entry {
         let position = u32::try_from(at).expect("no batch is read beyond SEGMENT_BYTES_MAX");
         let found = OffsetEntry { last, position };
         let (size, timestamp_ms) = (batch.size_bytes(), batch.max_timestamp_ms());
-        if self.rebuild && self.last != Some(last) {
+        if self.rebuild && self.last < Some(last) {
             self.index.on_batch(found, size, timestamp_ms, interval_bytes);
         } else {
             self.index.on_known_batch(found, size, timestamp_ms);
@@ -404,11 +402,11 @@ async fn entry<E: Env>(
     let (mut position, mut start, mut last, mut offsets_written) = (0, base, None, 0);
     if let Some((at, entry)) = found {
         let mut scanner = BatchScanner::new(log.clone(), entry.position.into(), log.len()?);
-        let named = base.plus(entry.last.into());
-        match scanner.header().await? {
-            Step::Batch(batch) if batch.last_offset() == named => start = batch.base_offset(),
-            _ => return Ok(Entry::start(base)),
+        let Step::Batch(first) = scanner.header().await? else { return Ok(Entry::start(base)) };
+        if scanner.skip_to_named(base.plus(entry.last.into())).await?.is_none() {
+            return Ok(Entry::start(base));
         }
+        start = first.base_offset();
         (position, last, offsets_written) = (entry.position.into(), Some(entry.last), at + 1);
     } else if rebuild {
         return Ok(Entry::start(base));
@@ -462,7 +460,8 @@ async fn contradicts<F: File>(
         };
 
         let is_wrong = match unconfirmed.take_if(|named| *named <= batch.last_offset()) {
-            Some(named) => named != batch.last_offset() || batch.max_timestamp_ms() != largest_ms,
+            // An older Kafka names the record with the timestamp, and not the end of its batch.
+            Some(named) => named < batch.base_offset() || batch.max_timestamp_ms() != largest_ms,
             None => batch.max_timestamp_ms() > largest_ms,
         };
         if is_wrong && scanner.verify(&batch).await?.is_ok() {

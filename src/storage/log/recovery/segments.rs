@@ -73,6 +73,7 @@ impl<E: Env> Opening<'_, E> {
         // An epoch without records is forgotten, as in Kafka. The file need not be written for that.
         let closed = all[..count - 1].iter().map(|(base, _)| ClosedSegment {
             expected_timestamp_ms: recorded.largest_timestamps.get(&base.0).copied(),
+            found_bytes: self.env.disk().len(&segment_path(self.dir, *base, FileKind::Log)).ok(),
             ..ClosedSegment::found(*base)
         });
         let closed = closed.collect();
@@ -175,8 +176,10 @@ impl<E: Env> Opening<'_, E> {
         }
         for (n, (base, files)) in closed.iter().enumerate() {
             let closed_late = !clean && n + 1 == closed.len() && loaded.base == recovery_point;
-            if closed_late || !files.has_indexes() {
-                self.rebuild_index(*base, *files, all[n + 1].0, report).await?;
+            if !files.has_indexes() {
+                self.rebuild_index(*base, all[n + 1].0, report).await?;
+            } else if closed_late {
+                self.complete_index(*base, *files, report).await?;
             }
         }
         if loaded.index.has_pending() {
@@ -224,13 +227,12 @@ impl<E: Env> Opening<'_, E> {
     async fn rebuild_index(
         &self,
         base: Offset,
-        files: SegmentFiles,
         next: Offset,
         report: &mut RecoveryReport,
     ) -> Result<(), OpenError> {
         let mut loaded =
             self.scan_whole(base).await.map_err(|error| self.io_in_segment(base, error))?;
-        if loaded.end != next && (files.has_indexes() || loaded.invalid.is_some()) {
+        if loaded.end != next && loaded.invalid.is_some() {
             // The segment may be damaged. Reads find its intact batches, and a repair the others.
             return Ok(());
         }
@@ -240,6 +242,50 @@ impl<E: Env> Opening<'_, E> {
         replaced.map_err(|error| self.io(error))?;
         report.rebuilt_indexes.push(base);
         Ok(())
+    }
+
+    /// The segment ends at the recovery point, and may have been closed after the checkpoint. Only
+    /// the last entry of its time index is in doubt, so it is read from its last index entry on.
+    async fn complete_index(
+        &self,
+        base: Offset,
+        files: SegmentFiles,
+        report: &mut RecoveryReport,
+    ) -> Result<(), OpenError> {
+        let Opening { env, dir, config, .. } = self;
+        let next = self.known.recovery_point;
+        let trust = ScanPolicy { next_base: Some(next), ..self.scan_policy() };
+
+        let mut epochs = LeaderEpochs::default();
+        let loaded = load::scan_segment(env, dir, base, files, config, trust, &mut epochs).await;
+        let mut loaded = loaded.map_err(|error| self.io_in_segment(base, error))?;
+        if loaded.end != next || loaded.has_corrupt_batch {
+            // The segment is compacted or damaged. Reads find its intact batches.
+            return Ok(());
+        }
+
+        report.truncated_bytes += self.cut(&mut loaded).await.map_err(|error| self.io(error))?;
+        self.write_last_entries(&mut loaded, report).await.map_err(|error| self.io(error))?;
+        report.rebuilt_indexes.push(base);
+        Ok(())
+    }
+
+    async fn write_last_entries(
+        &self,
+        loaded: &mut LoadedSegment,
+        report: &mut RecoveryReport,
+    ) -> io::Result<()> {
+        if loaded.index.is_unwritten() {
+            return self.replace_index(loaded, report).await;
+        }
+
+        match load::write_index(&self.env, self.dir, loaded) {
+            Err(error) if is_disk_full(&error) => {
+                let whole = self.scan_whole(loaded.base).await?;
+                self.keep_index(loaded.base, whole.index, report)
+            }
+            written => self.sync(&written?).await,
+        }
     }
 
     /// Derives the offset index and the time index of a closed segment. `txn_indexes` derives the
@@ -293,6 +339,19 @@ impl<E: Env> Opening<'_, E> {
         Ok(())
     }
 
+    fn scan_policy(&self) -> ScanPolicy {
+        ScanPolicy {
+            recovery_point: self.known.recovery_point,
+            gaps: self.has_gaps(),
+            trusts_base_offsets: self.trusts_base_offsets,
+            clean_shutdown: self.known.clean_shutdown,
+            epoch_max: self.epoch_max(),
+            synced_end: self.synced_end,
+            log_start: self.known.log_start,
+            next_base: None,
+        }
+    }
+
     /// Scans the log after a crash. Returns the number of remaining segments, and the last one.
     async fn scan_all(
         &self,
@@ -302,23 +361,16 @@ impl<E: Env> Opening<'_, E> {
         corrupt_segments: &mut Vec<Offset>,
     ) -> Result<(usize, LoadedSegment, Vec<FileOf<E>>), OpenError> {
         let point = self.known.recovery_point;
-        let trust = ScanPolicy {
-            recovery_point: point,
-            gaps: self.has_gaps(),
-            trusts_base_offsets: self.trusts_base_offsets,
-            clean_shutdown: self.known.clean_shutdown,
-            epoch_max: self.epoch_max(),
-            synced_end: self.synced_end,
-            log_start: self.known.log_start,
-            next_base: None,
-        };
+        let trust = self.scan_policy();
         let first = all.partition_point(|(base, _)| *base <= point).saturating_sub(1);
         for (n, (base, files)) in all[..first].iter().enumerate() {
             // A segment that ends at the recovery point may have been closed after the checkpoint. The last
             // entry of its time index was not synced then.
             let closed_late = n + 1 == first && all[first].0 == point;
-            if closed_late || !files.has_indexes() {
-                self.rebuild_index(*base, *files, all[n + 1].0, report).await?;
+            if !files.has_indexes() {
+                self.rebuild_index(*base, all[n + 1].0, report).await?;
+            } else if closed_late {
+                self.complete_index(*base, *files, report).await?;
             }
         }
         let unmasked = self.unmask(&all[first..]).await;

@@ -3,7 +3,7 @@
 //! | Entries | Come from |
 //! |---|---|
 //! | From the recovery point on, after a crash | the replay of the producers |
-//! | Below it, if the file has its recorded checksum | the file |
+//! | Below it, if the file has its recorded checksum | the file; in a long one, its first reader compares the checksum |
 //! | The same in a large segment without a checksum, as Kafka leaves it | the file, if it is well-formed; the scrubber compares it later |
 //! | All others | the batches |
 
@@ -21,6 +21,7 @@ use crate::log::index_check::{hides_the_same, is_corrupt, warn_rebuilt};
 use crate::log::producer_state::ProducerStates;
 use crate::log::read::{LogView, ReadError, SegmentView, ignore_unreadable};
 use crate::log::segment::{FileKind, segment_path};
+use crate::log::txn_blocks::BLOCK_BYTES;
 use crate::log::txn_index::{self, AbortedTxn, ENTRY_BYTES, TxnChecksum};
 use crate::types::Offset;
 
@@ -53,6 +54,14 @@ impl<E: Env> TxnRecovery<'_, E> {
         recorded: Option<TxnChecksum>,
     ) -> Result<Option<TxnChecksum>, ReadError> {
         let path = segment_path(&self.view.dir, segment.base, FileKind::TxnIndex);
+        if let Some(recorded) = recorded
+            && recorded.bytes() as usize > BLOCK_BYTES
+            && !self.is_replayed(segment)
+            && self.view.env.disk().len(&path).is_ok_and(|len| len == u64::from(recorded.bytes()))
+        {
+            return Ok(Some(recorded));
+        }
+
         let stored = match files.txn_index {
             true => ignore_unreadable(atomic_write::read(self.view.env.disk(), &path).await)?,
             false => Some(Default::default()),
@@ -92,6 +101,7 @@ impl<E: Env> TxnRecovery<'_, E> {
         if is_changed || (self.is_replayed(segment) && !self.opening.known.synced_by_owner) {
             self.write(segment, &bytes, kept_bytes).await?;
         }
+        self.view.txn_blocks.learn(segment.base, TxnChecksum::default(), &bytes);
         Ok(Some(TxnChecksum::of(&bytes)))
     }
 

@@ -78,15 +78,18 @@ impl Hosted {
     }
 
     async fn replicate_segment(&self, number: i64) {
-        let batches = segment(number);
+        self.replicate(&segment(number)).await;
+    }
+
+    async fn replicate(&self, batches: &[Batch]) {
         let (fetch, _) = self.0.begin_replica_fetch(false).unwrap();
         let result = ReplicaFetchResult::Records {
-            high_watermark: batches[2].next_offset(),
+            high_watermark: batches.last().unwrap().next_offset(),
             epoch_start: Offset(0),
             log_start: Offset(0),
             is_empty: false,
         };
-        self.0.on_replica_fetched(&fetch, &result, &batches).unwrap();
+        self.0.on_replica_fetched(&fetch, &result, batches).unwrap();
         self.0.wait_until_acked().await;
 
         let mut begun = Vec::from_iter(self.0.begin_checkpoint().unwrap());
@@ -271,4 +274,74 @@ async fn the_missing_files_of_a_replica_that_has_moved_away_are_no_damage() {
     let mut state = partition.lock();
     partition.report_damage(&mut state, Offset(0), &ReadError::SegmentMissing);
     assert!(state.reported.is_empty() && state.damage_reported.is_empty());
+}
+
+/// A closed or an active segment of 24 batches of 256 KiB.
+async fn with_large_segment(is_closed: bool) -> Hosted {
+    let hosted = Hosted::with_segments(0).await;
+    let batch = |offset: i64| {
+        let base_offset = Offset(offset);
+        let options =
+            BatchOptions { base_offset, leader_epoch: LeaderEpoch(0), ..BatchOptions::default() };
+        let mut batch = BatchBuilder::new(options);
+        let timestamp_ms = if offset < 24 { 1 + offset } else { time_of(1) };
+        let value = Some(vec![1; 256 << 10].into());
+        batch.push(NewRecord { timestamp_ms, value, ..NewRecord::default() });
+        batch.build_batch()
+    };
+
+    hosted.replicate(&Vec::from_iter((0..24).map(batch))).await;
+    if is_closed {
+        hosted.replicate(&[batch(24)]).await;
+    }
+    hosted.0.lock().log.release();
+    hosted
+}
+
+#[tokio::test]
+async fn a_wrong_index_gives_the_right_records_and_is_rebuilt_once() {
+    let shifted: fn(&mut Vec<u8>) = |index| index.chunks_mut(4).for_each(|field| field[3] ^= 1);
+    let zeroed: fn(&mut Vec<u8>) = |index| index.fill(0);
+    let shortened: fn(&mut Vec<u8>) = |index| index.truncate(24);
+    let cases = [("index", true), ("index", false), ("timeindex", true)];
+
+    for ((ending, is_closed), damage) in
+        cases.into_iter().flat_map(|case| [shifted, zeroed, shortened].map(|damage| (case, damage)))
+    {
+        let Hosted(partition, env) = with_large_segment(is_closed).await;
+        let path = Path::new(DIRECTORY).join(format!("t-0/{:020}.{ending}", 0));
+        let intact = env.disk().contents(&path).unwrap();
+        let mut damaged = intact.clone();
+        damage(&mut damaged);
+        env.disk().put(&path, damaged);
+
+        let reports_after_search = async || {
+            let found = partition.offset_for_timestamp(23, SEARCHER).await.unwrap();
+            assert_eq!(found.unwrap().offset, Offset(22));
+
+            let slice = partition.find_records(&one_batch_at(Offset(22))).await.unwrap().slice;
+            let batch = Batch::parse(&read_bytes(&slice).await.unwrap()).unwrap();
+            assert_eq!(batch.base_offset(), Offset(22));
+            partition.lock().changes.as_ref().unwrap().take_reported().len()
+        };
+        assert_eq!(reports_after_search().await, 1, "{ending}, {is_closed}");
+        assert_eq!(partition.survey(Offset(0)).await.unwrap().unwrap().holes, []);
+        assert_eq!(reports_after_search().await, 0, "it is reported once");
+
+        partition.rebuild_indexes(Offset(0)).await;
+        assert_eq!(env.disk().contents(&path).unwrap(), intact, "{ending}, {is_closed}");
+    }
+}
+
+fn one_batch_at(fetch_offset: Offset) -> FetchParams {
+    FetchParams {
+        fetch_offset,
+        bytes_max: 0,
+        at_least_one: true,
+        read_committed: false,
+        from_follower: false,
+        leader_only: false,
+        current_epoch: LeaderEpoch(-1),
+        last_fetched_epoch: None,
+    }
 }
