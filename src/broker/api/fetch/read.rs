@@ -135,6 +135,12 @@ impl FetchLimits {
         }
     }
 
+    /// Whether a follower will get no records of this partition, because of the throttle.
+    fn holds_back(&self, partition: &Arc<Partition>) -> bool {
+        let Some(follower) = self.reader.follower.filter(|_| self.must_wait) else { return false };
+        partition.is_throttled_at(self.leader) && !partition.is_in_sync(follower.replica)
+    }
+
     /// Sends a consumer to a replica that is nearer, and lets a throttled follower wait.
     fn redirect_or_hold_back(
         &self,
@@ -304,6 +310,11 @@ impl PartitionRead {
     fn drop_records(&mut self) {
         (self.file, self.len, self.available, self.has_more) = (None, 0, 0, false);
         (self.aborted, self.downloaded) = (None, None);
+    }
+
+    fn is_misfit(&self) -> bool {
+        let is_read = self.error == ErrorCode::None && !self.is_downloading && !self.has_redirect();
+        is_read && self.len == 0 && !self.is_at_end
     }
 
     fn has_redirect(&self) -> bool {
@@ -617,6 +628,14 @@ impl<'a> FetchRead<'a> {
         let mut params = self.limits.params(target, self.bytes);
         // A partition that is read again keeps what it had.
         params.at_least_one |= self.at_least_one == Some(index);
+
+        let is_full = self.misfits >= MISFITS_MAX && !params.at_least_one;
+        if self.limits.holds_back(partition) || (is_full && partition.needs_search(&params)) {
+            params.bytes_max = 0;
+            params.at_least_one = false;
+            self.is_urgent |= is_full;
+        }
+
         let mut served = loop {
             match read(partition, target, &params).await {
                 Err(FetchError::Offloaded) => {}

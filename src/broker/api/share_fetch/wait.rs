@@ -27,6 +27,10 @@ use crate::types::{Instant, TopicIdPartition};
 /// How long a response waits that would only repeat errors. Clients ask again at once.
 const REPEATED_ERROR_WAIT: Duration = Duration::from_secs(1);
 
+/// When so many partitions had records and delivered none, a response with others counts as full.
+/// Each further attempt would search an index, and thousands of partitions may be behind.
+const MISFITS_MAX: usize = 8;
+
 pub(super) type Results = Vec<(TopicIdPartition, Result<Delivered, Failure>)>;
 
 struct Fetch<'a> {
@@ -136,12 +140,19 @@ impl<'a> Fetch<'a> {
         if access.check_group(Operation::Read, &self.sender.member.group).is_err() {
             return;
         }
+
+        let mut misfits = 0;
         for index in indexes {
             let Target { id, has_result, .. } = self.targets[index as usize];
-            if has_result || (self.demand.has_others && self.demand.records_max <= 0) {
+            let is_full = self.demand.records_max <= 0 || misfits >= MISFITS_MAX;
+            if has_result || (self.demand.has_others && is_full) {
                 continue;
             }
-            let Some(result) = self.try_one(&access, index).await.transpose() else { continue };
+            let Some(result) = self.try_one(&access, index).await.transpose() else {
+                let has_records = self.targets[index as usize].bytes.is_some_and(|bytes| bytes > 0);
+                misfits += usize::from(self.demand.has_others && has_records);
+                continue;
+            };
             match &result {
                 Ok(Delivered { ranges, bytes, .. }) => {
                     let records = ranges.iter().map(|it| it.offsets.end - it.offsets.start);

@@ -15,7 +15,7 @@ use crate::log::txn_index::AbortedTxn;
 use crate::partition::Partition;
 use crate::partition::fetch::FetchParams;
 use crate::partition::tier::TieredRead;
-use crate::protocol::records::batch::BatchHeader;
+use crate::protocol::records::batch::{BatchHeader, HEADER_BYTES};
 use crate::protocol::records::build::{BatchBuilder, BatchOptions};
 use crate::remote::block::{BLOCK_BYTES, Extent, RemoteBlock, RemoteIndex, runs_of};
 use crate::remote::bucket::RemoteError;
@@ -68,6 +68,11 @@ impl Tiering {
         params: &FetchParams,
         wanted: Option<Wanted>,
     ) -> Result<Option<RemoteRecords>, TierError> {
+        // A full response begins no download, which might leave the cache before it is read.
+        if !params.at_least_one && (params.bytes_max as usize) < HEADER_BYTES {
+            return Ok(Some(RemoteRecords::default()));
+        }
+
         let led = &self.led(partition, log.leader_epoch);
         let manifest = self.try_manifest(led).inspect_err(|error| self.warn("reading", error))?;
         let (mut from, rate) = (

@@ -22,6 +22,7 @@ mod corruption;
 mod counts;
 mod disasters;
 mod forwarding;
+mod growth;
 mod missed_removals;
 mod old_disks;
 mod old_levels;
