@@ -73,8 +73,8 @@ file_kinds! {
          or the object store. Readers stop there meanwhile.";
     OffsetIndex "*.index" Partition Usual Safe
         "Where a read begins in its segment."
-        "Reads pass over a wrong entry. The scrubber derives the file again, and so does a \
-         start that misses it.";
+        "A read passes over a wrong entry, and has the file derived again. So does the scrubber, \
+         and a start that misses it.";
     TimeIndex "*.timeindex" Partition Usual Safe
         "Searches by time, and the age of its segment."
         "An entry counts only if its batch agrees. The file is derived like the offset index.";
@@ -113,7 +113,7 @@ file_kinds! {
         "How far each log is compacted."
         "Compaction begins again, and old gaps are recognized by their batches.";
     MetadataOffset "metadata-offset-checkpoint" Root Usual Never
-        "How long the metadata log must be."
+        "How long the metadata log must be, and where the scrubber goes on."
         "The start may not notice an outdated metadata log.";
     MetaProperties "meta.properties" Root Usual Never
         "The cluster, the node and the id of the directory."

@@ -8,17 +8,23 @@
 //! it survives a crash of the process, but not always a power loss. It is synced once a second if it has
 //! changed. The last synced offset, the one that is being synced and the newest one have separate sectors,
 //! so that a power loss can only damage the newest.
+//!
+//! The sector after those has the place of the scrubber: see `scrub_pass`.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
 
+use self::scrub_pass::ScrubPass;
 use crate::env::Env;
 use crate::env::disk::{Disk, File, Open, lock_of_writers};
 use crate::env::erased::DynEnv;
 use crate::env::erased::disk::DynFile;
 use crate::protocol::records;
 use crate::types::Offset;
+
+#[doc(hidden)]
+pub mod scrub_pass;
 
 pub(super) const FILE_NAME: &str = "metadata-offset-checkpoint";
 const SLOT_BYTES: u64 = 512;
@@ -30,6 +36,7 @@ pub struct MetadataOffsetFile {
     newest: Mutex<Newest<DynFile>>,
     /// One sync at a time.
     syncing: tokio::sync::Mutex<()>,
+    scrub_pass: Mutex<Option<ScrubPass>>,
 }
 
 struct Newest<F> {
@@ -55,6 +62,7 @@ impl MetadataOffsetFile {
             opened => Some(opened?),
         };
         let mut newest = Newest::NONE;
+        let mut scrub_pass = None;
         if let Some(file) = file {
             file.sync().await?;
             let bytes = file.read_at(0, (SLOTS * SLOT_BYTES) as u32).await?;
@@ -63,10 +71,12 @@ impl MetadataOffsetFile {
             if let Some((offset, slot)) = whole.max() {
                 (newest.offset, newest.slot) = (offset, (slot + 1) % SLOTS);
             }
+            scrub_pass = ScrubPass::read(&file).await;
             newest.file = Some(file);
         }
         Ok(MetadataOffsetFile {
             newest: Mutex::new(newest),
+            scrub_pass: Mutex::new(scrub_pass),
             ..MetadataOffsetFile::unread(env, directory)
         })
     }
@@ -78,6 +88,7 @@ impl MetadataOffsetFile {
             directory: directory.to_owned(),
             newest: Mutex::new(Newest::NONE),
             syncing: Default::default(),
+            scrub_pass: Mutex::default(),
         }
     }
 

@@ -173,6 +173,14 @@ fn write_directories(broker: &Broker, history: &mut History, out: &mut Expositio
     gauge("ottla_disk_impaired", help, &|it| Some(broker.storage.is_impaired(it).into()));
     let help = "0 while the disk is so full that records are refused.";
     gauge("ottla_disk_reserve_intact", help, &|it| Some((!broker.storage.is_full(it)).into()));
+    let help = "The part of its bytes, 0 to 1, that the scrubber's latest pass has checked.";
+    gauge("ottla_disk_scrub_progress", help, &|directory| {
+        Some(directory.scrub_pass().map_or(0.0, |pass| pass.progress).into())
+    });
+    let help = "When the scrubber's latest pass began, or 0 before the first.";
+    gauge("ottla_disk_scrub_start_timestamp_seconds", help, &|directory| {
+        Some(directory.scrub_pass().map_or(0, |pass| pass.begun_ms / 1000).into())
+    });
     let space = |it: &LogDirectory| broker.cluster.env.disk().space(it.files.path()).ok();
     gauge("ottla_disk_usable_bytes", "Free space.", &|it| Some(space(it)?.usable_bytes.into()));
     gauge("ottla_disk_total_bytes", "The size of the disk.", &|it| {
