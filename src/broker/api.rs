@@ -111,6 +111,7 @@ mod streams_group_topology_description_update;
 mod sync_group;
 pub mod table;
 mod txn_offset_commit;
+mod vote;
 mod write_txn_markers;
 
 #[derive(Clone, Debug)]

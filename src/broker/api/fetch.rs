@@ -13,7 +13,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use self::read::{FetchLimits, PartitionRead, ReadOutcome, read_partitions};
+use self::read::limits::FetchLimits;
+use self::read::{PartitionRead, ReadOutcome, read_partitions};
 use super::error;
 use super::{FileSlice, ReceivedRequest, RequestContext, Response, ResponseEncoder, Stage};
 use crate::api::meter;
@@ -63,7 +64,11 @@ async fn respond(request: ReceivedRequest) -> Response {
             let refused = FetchResponse { error_code: code.code(), ..FetchResponse::default() };
             return encoder.encode(&refused, Vec::new());
         }
-        let (response, slice) = ctx.broker.quorum().fetch(request, &ctx.client.listener.name).await;
+        let (mut response, slice) =
+            ctx.broker.quorum().fetch(request, &ctx.client.listener.name).await;
+        if ctx.version < CURRENT_LEADER_SINCE {
+            response.node_endpoints.clear();
+        }
         return encoder.encode(&response, slice.map(FileSlice::from).into_iter().collect());
     }
 

@@ -343,7 +343,7 @@ apis! {
     Envelope 0..=0, 0..=0, Controller, Plain,
         whole [ClusterAction Cluster], plain super::envelope::handle;
     Vote 0..=2, 0..=2, Controller, Plain,
-        whole [ClusterAction Cluster], quorum Quorum::vote;
+        whole [ClusterAction Cluster], plain super::vote::handle;
     BeginQuorumEpoch 0..=1, 0..=1, Controller, Plain,
         whole [ClusterAction Cluster], quorum Quorum::begin_epoch;
     EndQuorumEpoch 0..=1, 0..=1, Controller, Plain,

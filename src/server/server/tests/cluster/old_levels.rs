@@ -1,11 +1,15 @@
-//! A cluster with the feature levels of an older Kafka.
+//! A cluster with the feature levels, or with the peers, of an older Kafka.
 
 use super::*;
 use crate::controller::features::FEATURES;
 use crate::metadata::record::METADATA_VERSION;
+use crate::protocol::api::ApiKey;
 use crate::protocol::messages::MetadataRecord;
 use crate::protocol::messages::feature_level_record::FeatureLevelRecord;
+use crate::protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
 use crate::protocol::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
+use crate::protocol::messages::vote_request::{self, VoteRequest};
+use crate::types::TopicId;
 
 const KAFKA_3_5: i16 = 11;
 const KAFKA_3_7: i16 = 19;
@@ -52,5 +56,37 @@ fn controllers_register_when_the_level_allows_it() {
         assert_eq!(response.error_code, 0, "{response:?}");
 
         wait_until("each controller registers", || registrations(&cluster) == 3).await;
+    });
+}
+
+#[test]
+fn a_voter_of_kafka_3_5_is_told_who_leads() {
+    run(async {
+        let cluster = Cluster::start().await;
+        let versions_max = [(ApiKey::Fetch, 15), (ApiKey::Vote, 0)].into();
+        let bootstrap = vec![("127.0.0.1".to_owned(), 9191)];
+        let options = ClientOptions { versions_max, bootstrap, ..cluster.client_options() };
+        let mut client = Client::new(cluster.env.clone(), options);
+
+        // Both requests are of epoch 0, so they change nothing.
+        let partition =
+            FetchPartition { current_leader_epoch: 0, last_fetched_epoch: 0, ..Default::default() };
+        let topic = FetchTopic {
+            topic_id: TopicId::METADATA,
+            partitions: vec![partition],
+            ..Default::default()
+        };
+        let fetch = FetchRequest { topics: vec![topic], ..Default::default() };
+        let fetched = client.call(None, &fetch).await.unwrap();
+        let leader = fetched.responses[0].partitions[0].current_leader.leader_id;
+        assert!(leader > 0, "{fetched:?}");
+
+        let topic = vote_request::TopicData {
+            topic_name: crate::quorum::wire::TOPIC.into(),
+            partitions: vec![vote_request::PartitionData::default()],
+        };
+        let vote = VoteRequest { topics: vec![topic], ..Default::default() };
+        let voted = client.call(None, &vote).await.unwrap();
+        assert_eq!(voted.topics[0].partitions[0].leader_id, leader);
     });
 }
