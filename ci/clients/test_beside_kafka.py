@@ -82,9 +82,10 @@ def test_a_kafka_takes_a_place_in_a_cluster_of_ottla(new_cluster):
     finish_and_check(cluster, topic, writers)
 
 
-def test_kafka_is_left_without_a_pause(new_cluster):
+@pytest.mark.parametrize("kafka", ["kafka", "kafka-3.9"])
+def test_kafka_is_left_without_a_pause(new_cluster, kafka):
     """As docs/migrate.md describes it: each node in turn goes on as Ottla, with its options and its directory."""
-    cluster = new_cluster(["kafka"] * 3, dynamic=True, options=OPTIONS).start()
+    cluster = new_cluster([kafka] * 3, dynamic=kafka == "kafka", options=OPTIONS).start()
     topic = create_topic(cluster, PARTITIONS, replicas=3, min_insync_replicas=2)
     writers = started_writers(cluster, topic)
     group = f"group-of-{topic}"
@@ -100,6 +101,13 @@ def test_kafka_is_left_without_a_pause(new_cluster):
         wait_until_all_advance(writers)
         read += consume(cluster, group, topic, 100)
         pay(cluster, payments)
+
+    # The way back. Kafka 4.4 has a test of its own for that.
+    if kafka != "kafka":
+        cluster.nodes[3].stop()
+        cluster.replace(3, kafka).start()
+        lead_in_turn(cluster, topic, writers, 3, 1)
+
     assert len(set(read)) == 400
     assert sum(len(read_all(cluster, payments, partition)) for partition in range(PARTITIONS)) == 40
     finish_and_check(cluster, topic, writers)

@@ -140,6 +140,8 @@ class Ottla(Broker):
 class Kafka(Broker):
     kind = "kafka"
     format_options = ["--standalone"]
+    # The part of `kafka_jars` that has this release.
+    jars = "server"
 
     def __init__(self, directory, settings=None, heap="-Xms256m -Xmx512m"):
         super().__init__(directory, settings)
@@ -172,7 +174,7 @@ class Kafka(Broker):
     def format(self):
         subprocess.run(
             kafka_jars.java(
-                "server",
+                self.jars,
                 "kafka.tools.StorageTool",
                 "format",
                 *self.format_options,
@@ -186,7 +188,7 @@ class Kafka(Broker):
         )
 
     def command(self):
-        return kafka_jars.java("server", "kafka.Kafka", self.properties, heap=self.heap, log_level="info")
+        return kafka_jars.java(self.jars, "kafka.Kafka", self.properties, heap=self.heap, log_level="info")
 
 
 def make(kind, directory, settings=None, **options):

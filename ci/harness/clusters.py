@@ -37,6 +37,13 @@ class KafkaNode(brokers.Kafka):
         pass
 
 
+class Kafka39Node(KafkaNode):
+    jars = "server-3.9"
+
+
+KINDS = {"ottla": OttlaNode, "kafka": KafkaNode, "kafka-3.9": Kafka39Node}
+
+
 class Cluster:
     """`nodes` by their ids, which begin with 1: each is broker and controller.
 
@@ -83,7 +90,7 @@ class Cluster:
 
     def replace(self, node, kind):
         """Another kind of broker takes the place of a node that does not run: its options, its directory."""
-        made = {"ottla": OttlaNode, "kafka": KafkaNode}[kind](self.directory / f"node{node}")
+        made = KINDS[kind](self.directory / f"node{node}")
         made.host, made.port = self.hosts[node], self.ports[node]
         made.format_options = self.format_options
         self.nodes[node] = made

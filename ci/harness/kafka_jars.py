@@ -49,7 +49,7 @@ def missing():
 
 
 def classpath(part):
-    """`part` is server or tools."""
+    """`part` is server, tools, or an older server such as server-3.9."""
     return jars(part, RECIPE / f"{part}-pom.xml")
 
 
@@ -101,7 +101,9 @@ def java(part, class_name, *arguments, heap="-Xmx256m", log_level="error"):
         *heap.split(),
         *(quick_start() if part == "tools" else ["-XX:+UseG1GC"]),
         f"-Dlog.level={log_level}",
-        f"-Dlog4j2.configurationFile={RECIPE}/log4j2.properties",
+        f"-Dlog4j.configuration=file:{RECIPE}/log4j.properties"
+        if part.startswith("server-3")
+        else f"-Dlog4j2.configurationFile={RECIPE}/log4j2.properties",
         "-cp",
         classpath(part),
         class_name,
