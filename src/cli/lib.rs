@@ -52,6 +52,7 @@ mod log;
 mod logging;
 mod machine;
 mod man;
+mod memory_limit;
 mod owner;
 mod ports;
 mod restore;

@@ -9,6 +9,7 @@ use ottla_base::{info, warn};
 use ottla_config::config::http::HttpListener;
 use ottla_config::config::unit::duration;
 use ottla_os::TokioEnv;
+use ottla_os::sys::NATIVE;
 use ottla_server::server::monitor::{HttpAddress, Supervisor, WebAddresses};
 use ottla_server::server::node::{Ready, RunError};
 use ottla_storage::directory::error::DirectoryError;
@@ -20,7 +21,7 @@ use super::ports;
 use super::signals::StopSignals;
 use super::stop::first_signal;
 use super::supervision;
-use super::{banner, load, output, owner};
+use super::{banner, load, memory_limit, output, owner};
 
 #[derive(Args, Clone, Debug, Default)]
 pub struct Arguments {
@@ -65,8 +66,21 @@ pub struct Arguments {
 
 /// Runs until a signal stops it, or something does.
 pub fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let start = load::load(arguments)?;
+    let mut start = load::load(arguments)?;
     logging::start(arguments.log_format);
+
+    let memory_limit = NATIVE.memory_limit();
+    if let Some(limit) = &memory_limit {
+        let lowered = memory_limit::fit(&mut start, limit);
+        if !lowered.is_empty() {
+            let options = lowered.join(" ");
+            info!(
+                limit_bytes = limit.bytes,
+                options, "the bounds on memory follow the cgroup's limit"
+            );
+        }
+    }
+
     // A node that has run as root so far must still start.
     for warning in start.warnings.iter().chain(&owner::warning(&start)) {
         warn!("{warning}");
@@ -80,7 +94,7 @@ pub fn run(arguments: &Arguments) -> Result<(), Failure> {
     runtime.block_on(async {
         let no_signals = |error| Failure::Other(format!("signals cannot be caught: {error}"));
         let stop = StopSignals::listen().map_err(no_signals)?;
-        let reloads = Some(supervision::reloads(arguments).map_err(no_signals)?);
+        let reloads = Some(supervision::reloads(arguments, memory_limit).map_err(no_signals)?);
         let data_dirs = start.config.data_dirs().to_vec();
         let node = start.config.node_id;
         let default_http = HttpListener::parse(HttpListener::DEFAULT_ADDRESS);

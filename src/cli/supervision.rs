@@ -5,16 +5,20 @@ use std::{env, io};
 
 use ottla_base::{debug, info, warn};
 use ottla_config::config::layers::Layers;
+use ottla_os::sys::MemoryLimit;
 use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-use super::{load, serve};
+use super::{load, memory_limit, serve};
 
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// At each SIGHUP, reads the configuration again as at the start. Must be called inside a runtime.
-pub fn reloads(arguments: &serve::Arguments) -> io::Result<mpsc::Receiver<Option<Layers>>> {
+pub fn reloads(
+    arguments: &serve::Arguments,
+    memory_limit: Option<MemoryLimit>,
+) -> io::Result<mpsc::Receiver<Option<Layers>>> {
     let (mut hangups, arguments) = (signal(SignalKind::hangup())?, arguments.clone());
     let (sender, reloads) = mpsc::channel(1);
     tokio::spawn(async move {
@@ -25,7 +29,11 @@ pub fn reloads(arguments: &serve::Arguments) -> io::Result<mpsc::Receiver<Option
             else {
                 return;
             };
-            let loaded = loaded.inspect_err(|error| warn!(%error, "the options stay as they are"));
+            let mut loaded =
+                loaded.inspect_err(|error| warn!(%error, "the options stay as they are"));
+            if let (Ok(start), Some(limit)) = (&mut loaded, &memory_limit) {
+                memory_limit::fit(start, limit);
+            }
             if sender.send(loaded.ok().map(|start| start.layers)).await.is_err() {
                 return;
             }

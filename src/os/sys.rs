@@ -9,7 +9,7 @@ use std::mem::MaybeUninit;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::os::fd::BorrowedFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use rustix::io::Errno;
@@ -40,6 +40,14 @@ pub struct ProcessUsage {
     pub open_descriptors: Option<u64>,
     pub disk_read_bytes: Option<u64>,
     pub disk_written_bytes: Option<u64>,
+}
+
+/// The most memory that the process may use, with its page cache.
+#[derive(Clone, Debug)]
+pub struct MemoryLimit {
+    pub bytes: u64,
+    /// The file that says so.
+    pub file: PathBuf,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -107,6 +115,9 @@ pub unsafe trait System: Sync {
     fn host_name(&self) -> String;
 
     fn usage(&self) -> ProcessUsage;
+
+    /// That of a container or a service.
+    fn memory_limit(&self) -> Option<MemoryLimit>;
 
     fn lower_thread_priority(&self, niceness: i32);
 

@@ -17,9 +17,10 @@ use rustix::fs::{Advice, FallocateFlags, FileType, FlockOperation, Mode, OFlags,
 use rustix::io::{Errno, ReadWriteFlags};
 use rustix::process::{Pid, Signal};
 
-use super::{ProcessEntry, ProcessUsage, Source, System};
+use super::{MemoryLimit, ProcessEntry, ProcessUsage, Source, System};
 use crate::env::disk::Entry;
 
+mod cgroup;
 mod procfs;
 mod syncfs;
 
@@ -170,6 +171,10 @@ unsafe impl System for Linux {
 
     fn usage(&self) -> ProcessUsage {
         procfs::usage()
+    }
+
+    fn memory_limit(&self) -> Option<MemoryLimit> {
+        cgroup::memory_limit()
     }
 
     fn lower_thread_priority(&self, niceness: i32) {

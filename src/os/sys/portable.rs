@@ -16,7 +16,7 @@ use rustix::fs::{FlockOperation, Mode, OFlags};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal};
 
-use super::{ProcessEntry, ProcessUsage, Source, System};
+use super::{MemoryLimit, ProcessEntry, ProcessUsage, Source, System};
 use crate::env::disk::Entry;
 
 /// What a full socket does not take is read again, so this is about the size of its buffer.
@@ -107,6 +107,10 @@ unsafe impl System for Portable {
 
     fn usage(&self) -> ProcessUsage {
         ProcessUsage::default()
+    }
+
+    fn memory_limit(&self) -> Option<MemoryLimit> {
+        None
     }
 
     /// `nice` would slow down the whole process.
