@@ -13,7 +13,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use self::read::{FetchLimits, PartitionRead, ReadOutcome, read_partitions};
+use self::read::limits::FetchLimits;
+use self::read::{PartitionRead, ReadOutcome, read_partitions};
 use super::error;
 use super::{FileSlice, ReceivedRequest, RequestContext, Response, ResponseEncoder, Stage};
 use crate::api::meter;
