@@ -12,8 +12,8 @@ options! {
     /// leader. One of them may have an old copy of its disk. 0 turns this off.
     controller_quorum_restart_wait_ms: i64 = "45000" in at_least(0),
         "controller.quorum.restart.wait.ms", ReadOnly;
-    /// The pause between two checks of all segments for corrupt batches. The first begins at most ten minutes
-    /// after the start. 0 turns them off.
+    /// The time from the start of one check of all segments for corrupt batches to that of the next. A check goes
+    /// on at most ten minutes after a restart. 0 turns them off.
     log_scrub_interval_ms: i64 = "604800000" in at_least(0), "log.scrub.interval.ms", ReadOnly;
     /// The most bytes in a second that these checks read in each log directory.
     log_scrub_io_max_bytes_per_second: i64 = "4194304" in at_least(1),
