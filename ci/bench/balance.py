@@ -1,4 +1,4 @@
-"""How long a plan takes after 6 brokers have joined 24 with 10,000 partitions. Prints figures of docs/benchmark.md."""
+"""How long a plan takes after 6 brokers have joined 24 with 10,000 partitions."""
 
 import random
 import statistics

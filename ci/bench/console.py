@@ -1,4 +1,4 @@
-"""What the console costs, and how fast its searches are. Prints the figures of docs/benchmark.md."""
+"""What the console costs, and how fast its searches are."""
 
 import contextlib
 import gzip

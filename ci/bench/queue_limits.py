@@ -1,4 +1,4 @@
-"""How much of a quota a queue delivers, and how much it downloads from the store. Prints figures of docs/benchmark.md."""
+"""How much of a quota a queue delivers, and how much it downloads from the store."""
 
 import subprocess
 import tempfile

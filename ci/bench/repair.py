@@ -1,4 +1,4 @@
-"""Ten corrupt batches on each of three replicas, under load. Prints figures of docs/benchmark.md."""
+"""Ten corrupt batches on each of three replicas, under load."""
 
 import contextlib
 import itertools
