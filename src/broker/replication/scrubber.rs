@@ -120,8 +120,8 @@ impl Scrubber {
 
         // The log may grow faster than it is read, so the pass ends at the end that it finds first.
         let offsets = match &pass.place {
-            Some((id, left)) if *id == planned.id => {
-                left.start.max(log.start)..left.end.min(log.end)
+            Some((id, remaining)) if *id == planned.id => {
+                remaining.start.max(log.start)..remaining.end.min(log.end)
             }
             _ => log.start..log.end,
         };

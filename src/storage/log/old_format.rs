@@ -48,7 +48,7 @@ fn field_end(head: &[u8], at: usize) -> Option<usize> {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+pub mod tests {
     use super::*;
     use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 
