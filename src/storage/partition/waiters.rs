@@ -46,8 +46,20 @@ impl Waiters {
     }
 
     fn find(&mut self, waiter: WaiterId) -> Option<&mut Option<Waker>> {
-        let at = self.wakers.binary_search_by_key(&waiter, |(id, _)| *id).ok()?;
-        Some(&mut self.wakers[at].1)
+        if self.wakers.first().is_none_or(|(first, _)| waiter < *first) {
+            return None;
+        }
+
+        // Waiters mostly leave in their order, so all later ids are usually still behind this one.
+        // A search among thousands would miss the CPU's cache at each step.
+        let later_ids = self.last_id.0.checked_sub(waiter.0)? as usize;
+        let earliest = (self.wakers.len() - 1).saturating_sub(later_ids);
+        let candidates = &mut self.wakers[earliest..];
+        let at = match candidates[0].0 == waiter {
+            true => 0,
+            false => candidates.binary_search_by_key(&waiter, |(id, _)| *id).ok()?,
+        };
+        Some(&mut candidates[at].1)
     }
 
     pub fn shrink_to_fit(&mut self) {
