@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -19,6 +20,9 @@ use crate::env::disk::{Disk, Entry, File, Open, SleepingCalls, Space, write_zero
 
 /// The size of the first read. Most small files are not longer.
 const SMALL_BYTES: u32 = 512;
+
+/// The kernel's read-ahead would pass the budget for bulk work. Larger reads do without it.
+const READ_AHEAD_FOR_BYTES_MAX: u32 = 64 << 10;
 
 #[derive(Clone)]
 pub struct TokioDisk {
@@ -275,18 +279,29 @@ impl File for TokioFile {
         let len_max = u32::try_from(remaining).map_or(len_max, |remaining| remaining.min(len_max));
         let mut bytes = BytesMut::with_capacity(len_max as usize);
         let system = self.system();
-        let mut is_whole = fill(system, &descriptor, at, len_max, &mut bytes, Source::Cache)?;
-
         let permits = self.0.permits();
+
+        // Even a read from the cache alone starts the read-ahead, unless it is far from the last.
+        let is_bulk = len_max > READ_AHEAD_FOR_BYTES_MAX && permits.bulk.is_in_force();
+        let is_cold = is_bulk && !is_cached(system, &descriptor, at + u64::from(len_max) - 1);
+        let mut is_whole =
+            !is_cold && fill(system, &descriptor, at, len_max, &mut bytes, Source::Cache)?;
+
         while !is_whole {
             let read_len = bytes.len() as u32;
             let piece = permits.bulk.take((len_max - read_len).into()).await;
             let len = piece.as_ref().map_or(len_max, |piece| read_len + piece.bytes() as u32);
 
+            let handle = self.0.clone();
             let descriptor = descriptor.clone();
             let read = move || {
                 let _under_way = piece;
-                fill(system, &descriptor, at, len, &mut bytes, Source::Device).map(|_| bytes)
+                // A file that was removed has only its first descriptor.
+                let own = is_bulk.then(|| handle.open_again().ok()).flatten();
+                own.iter().for_each(|own| system.stop_read_ahead(own));
+
+                let file = own.as_ref().unwrap_or(&descriptor);
+                fill(system, file, at, len, &mut bytes, Source::Device).map(|_| bytes)
             };
             bytes = permits.reads.run(read).await?;
             // The file may have been truncated meanwhile.
@@ -379,6 +394,12 @@ fn read(
             }
         }
     }
+}
+
+/// Whether the byte at `at` can be read without a wait for the device.
+pub(super) fn is_cached(system: &dyn System, file: &fs::File, at: u64) -> bool {
+    let read = system.read_at(file, &mut [MaybeUninit::uninit()], at, Source::Cache);
+    !read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
 }
 
 /// Reads until `bytes` holds `len` bytes from `at` or the file ends; false when it would wait.

@@ -539,6 +539,14 @@ impl Handle {
         Ok(descriptor)
     }
 
+    /// Opens the file for reading, with its own read-ahead and its own record of errors.
+    pub fn open_again(&self) -> io::Result<fs::File> {
+        // No rename between reading the path and opening it.
+        let names = self.directory.names.read().expect(NO_PANIC);
+        let name = self.state().name.clone().ok_or(io::ErrorKind::NotFound)?;
+        fs::File::open(names.path.join(&*name))
+    }
+
     pub fn descriptor_to_write(self: &Arc<Handle>) -> io::Result<Arc<fs::File>> {
         if !self.writable {
             let why = "we may not write this file, it was opened for reading";

@@ -6,16 +6,15 @@
 
 use std::fs;
 use std::io;
-use std::mem::MaybeUninit;
 use std::os::fd::AsFd;
 
 use bytes::BytesMut;
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 
-use super::disk::TokioFile;
+use super::disk::{TokioFile, is_cached};
 use super::halves::TokioWriter;
-use super::sys::{Source, System};
+use super::sys::System;
 use super::tls::WRITE_BYTES_MAX;
 use crate::env::disk::File;
 
@@ -31,7 +30,7 @@ pub async fn send(to: &TcpStream, file: &TokioFile, at: u64, len: u64) -> io::Re
     loop {
         to.writable().await?;
         let descriptor = file.descriptor()?;
-        if !is_cached(file.system(), &descriptor, at, len) {
+        if !are_cached(file.system(), &descriptor, at, len) {
             file.read_at(at, len as u32).await?;
         }
         let send = || file.system().send_file(to.as_fd(), &descriptor, at, len as usize);
@@ -66,12 +65,9 @@ pub async fn send_encrypted(
 }
 
 /// Whether the bytes are probably in the cache. Only samples are checked.
-fn is_cached(system: &dyn System, file: &fs::File, at: u64, len: u64) -> bool {
+fn are_cached(system: &dyn System, file: &fs::File, at: u64, len: u64) -> bool {
+    // The last byte comes first, because a miss behind the last read would start the read-ahead.
     let last = at + len - 1;
-    let samples = (at..last).step_by(PROBE_EVERY as usize).chain([last]);
-    let would_wait = |at: u64| {
-        let read = system.read_at(file, &mut [MaybeUninit::uninit()], at, Source::Cache);
-        read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
-    };
-    !samples.into_iter().any(would_wait)
+    let mut samples = [last].into_iter().chain((at..last).step_by(PROBE_EVERY as usize));
+    samples.all(|at| is_cached(system, file, at))
 }

@@ -90,6 +90,9 @@ pub unsafe trait System: Sync {
     /// Drops the synced pages of these bytes, or of the whole file, from the cache, if the system can.
     fn drop_pages(&self, file: &File, bytes: Option<Range<u64>>) -> io::Result<()>;
 
+    /// Reads through `file` bring only their own bytes into the cache from now on, if the system can.
+    fn stop_read_ahead(&self, file: &File);
+
     /// Writes these bytes of the page cache to the device, and waits for that, if the system can.
     /// They are not durable yet. A failed write-back is reported to `file`, and then not again.
     fn write_out(&self, file: &File, bytes: Range<u64>) -> io::Result<()>;

@@ -3,12 +3,11 @@
 //! The kernel reports a failed write-back once to each open file. So each piece opens the file
 //! again, and the descriptor that syncs it still gets the error.
 
-use std::fs;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::{Handle, NO_PANIC};
+use super::Handle;
 
 /// So few bytes are no bulk work, and go with their sync.
 const SYNCED_AT_ONCE_MAX: u64 = 64 << 10;
@@ -51,13 +50,6 @@ impl Handle {
             permits.reads.run(write).await?;
         }
         Ok(())
-    }
-
-    fn open_again(&self) -> io::Result<fs::File> {
-        // No rename between reading the path and opening it.
-        let names = self.directory.names.read().expect(NO_PANIC);
-        let name = self.state().name.clone().ok_or(io::ErrorKind::NotFound)?;
-        fs::File::open(names.path.join(&*name))
     }
 }
 

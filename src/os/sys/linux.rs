@@ -127,6 +127,11 @@ unsafe impl System for Linux {
         Ok(rustix::fs::fadvise(file, start, len.flatten(), Advice::DontNeed)?)
     }
 
+    fn stop_read_ahead(&self, file: &File) {
+        // If this fails, the device's queue is only longer.
+        let _ = rustix::fs::fadvise(file, 0, None, Advice::Random);
+    }
+
     fn write_out(&self, file: &File, bytes: Range<u64>) -> io::Result<()> {
         let start = i64::try_from(bytes.start).map_err(io::Error::other)?;
         let len = i64::try_from(bytes.end - bytes.start).map_err(io::Error::other)?;

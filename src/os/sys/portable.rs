@@ -73,6 +73,8 @@ unsafe impl System for Portable {
         Ok(())
     }
 
+    fn stop_read_ahead(&self, _file: &File) {}
+
     fn write_out(&self, _file: &File, _bytes: Range<u64>) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
