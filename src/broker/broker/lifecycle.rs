@@ -111,12 +111,9 @@ impl Broker {
             let coordinators =
                 Coordinators::new(cluster.clone(), storage.clone(), on_demand.clone(), id);
             let tiering = Tiering::new(&cluster, &storage, id);
+            let store = tiering.store_reader();
             Broker {
-                batch_repair: BatchRepair::new(
-                    cluster.clone(),
-                    storage.clone(),
-                    tiering.store_reader(),
-                ),
+                batch_repair: BatchRepair::new(cluster.clone(), storage.clone(), store),
                 backup: Backup::new(&tiering),
                 queues: Queues::new(&cluster, &storage, &coordinators, &tiering),
                 tiering,

@@ -244,8 +244,11 @@ async fn append_and_stop(stored: Stored) -> Cost {
     meter.cost()
 }
 
+/// The name of an operation, and how its work may grow with each size.
+type Row = (&'static str, Operation, &'static [(Size, Growth)]);
+
 #[rustfmt::skip]
-const TABLE: &[(&str, Operation, &[(Size, Growth)])] = &[
+const TABLE: &[Row] = &[
     ("a fetch", |stored| Box::pin(fetch(stored)), &[
         (Size::Bytes, Growth::None),
         (Size::OldKafkaBytes, Growth::None),
