@@ -7,7 +7,6 @@ use std::ops::Range;
 use std::pin::Pin;
 use std::time::Duration;
 
-use crate::client::CallError;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::log::patch::{Excerpt, Patch, PatchError, PatchRules};
@@ -91,8 +90,13 @@ impl<'a> Sources<'a> {
         Err(refusal)
     }
 
-    /// Whether all sources answer, and cannot fill `hole`.
+    /// Whether all sources answer, and cannot fill `hole`. Without a peer, one short file would
+    /// pass for compaction, so the answer is no.
     pub async fn all_lack(&mut self, hole: &Hole, rules: &PatchRules) -> bool {
+        if !self.sources.iter().any(|source| matches!(source, Source::Peer(_))) {
+            return false;
+        }
+
         let mut patch = Patch::new(hole.clone(), rules);
         while patch.missing().is_some() {
             if self.extend(&mut patch, rules).await.is_err() {
@@ -141,12 +145,8 @@ impl<'a> Sources<'a> {
                 self.is_any_unknown = true;
                 None
             }
-            Err(error) => {
-                // Kafka refuses the call, so waiting for its answer would never end.
-                self.is_any_unknown |= !matches!(
-                    error,
-                    CallError::ErrorResponse { .. } | CallError::Unsupported { .. }
-                );
+            Err(_) => {
+                self.is_any_unknown = true;
                 self.sources.retain(|source| *source != Source::Peer(peer));
                 None
             }

@@ -381,7 +381,7 @@ fn remove_last_batch_of_first_segment(disk: &MemoryDisk) -> usize {
 }
 
 #[test]
-fn a_gap_between_segments_that_all_replicas_have_is_no_damage() {
+fn a_gap_between_segments_is_no_damage_only_if_a_peer_has_it_too() {
     run(async {
         for replicas in [&[1][..], &[1, 2]] {
             let mut test = Written::on(replicas, &SHORT_SEGMENTS).await;
@@ -398,7 +398,7 @@ fn a_gap_between_segments_that_all_replicas_have_is_no_damage() {
             test.writer.written.remove(removed);
 
             let read = timeout(PATIENCE, test.cluster.read(&test.old, 9)).await;
-            assert_eq!(read.expect("all are served"), test.writer.written);
+            assert_eq!(read.ok(), (replicas.len() > 1).then_some(test.writer.written));
         }
     });
 }
