@@ -321,6 +321,12 @@ pub fn first_voters(arguments: &Voters, start: &StartupConfig) -> Result<FirstVo
     }
 }
 
+fn found_directories(paths: &[&PathBuf]) -> String {
+    let lines: Vec<String> = paths.iter().map(|path| format!("  {}\n", path.display())).collect();
+    let noun = if paths.len() == 1 { "directory" } else { "directories" };
+    format!("Found log {noun}:\n{}", lines.concat())
+}
+
 /// The words are those of Kafka's tool, because scripts search for them.
 fn info(start: &StartupConfig, json: bool) -> Result<(), Failure> {
     let mut paths = startup::paths(&start.config);
@@ -375,11 +381,9 @@ fn info(start: &StartupConfig, json: bool) -> Result<(), Failure> {
             problems.push("Mismatched node IDs between storage directories.".to_owned());
         }
     }
+
     if !found.is_empty() {
-        let lines: Vec<String> =
-            found.iter().map(|path| format!("  {}\n", path.display())).collect();
-        let noun = if found.len() == 1 { "directory" } else { "directories" };
-        output.text(&format!("Found log {noun}:\n{}", lines.concat()))?;
+        output.text(&found_directories(&found))?;
     }
     if let Some(properties) = first {
         let text = properties.render();
