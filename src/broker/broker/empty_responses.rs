@@ -4,7 +4,7 @@
 //! soon as it is answered. Thousands of idle ones would take all cores. So their empty responses
 //! take turns, and a fetch that gets records leaves its turn at once.
 
-use std::sync::Mutex;
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use crate::types::Instant;
@@ -32,24 +32,55 @@ struct Turns {
     spread: f64,
 }
 
+/// A turn that is dropped unused gives its time back. Otherwise consumers that keep getting
+/// records would pile up a debt for the idle ones.
+pub(crate) struct Turn<'a> {
+    pub begins: Instant,
+    /// What it has added to `taken_until`.
+    length: Duration,
+    responses: &'a EmptyResponses,
+}
+
 impl EmptyResponses {
     /// When a fetch of `partitions` may be answered, whose wait time is over without records.
-    pub fn take_turn(&self, partitions: usize, now: Instant) -> Instant {
+    pub fn take_turn(&self, partitions: usize, now: Instant) -> Turn<'_> {
         if partitions < TURN_PARTITIONS_MIN {
-            return now;
+            return Turn { begins: now, length: Duration::ZERO, responses: self };
         }
 
-        let mut turns = self.0.lock().expect("nothing panics while it holds the turns");
-        let turn = turns.taken_until.max(now);
-        if turn.since(now) <= TURN_WAIT_MAX {
-            turns.taken_until = turn.after(TURN_PER_PARTITION.saturating_mul(partitions as u32));
-            return turn;
+        let mut turns = self.turns();
+        let begins = turns.taken_until.max(now);
+        if begins.since(now) <= TURN_WAIT_MAX {
+            let length = TURN_PER_PARTITION.saturating_mul(partitions as u32);
+            turns.taken_until = begins.after(length);
+            return Turn { begins, length, responses: self };
         }
 
         // The crowd is too large for the rate. With the same wait for all, fetches that came
         // together would stay together, and take all cores each time.
         turns.spread = (turns.spread + SPREAD_STEP).fract();
-        now.after(TURN_WAIT_MAX.mul_f64((1.0 + turns.spread) / 2.0))
+        let begins = now.after(TURN_WAIT_MAX.mul_f64((1.0 + turns.spread) / 2.0));
+        Turn { begins, length: Duration::ZERO, responses: self }
+    }
+
+    fn turns(&self) -> MutexGuard<'_, Turns> {
+        self.0.lock().expect("nothing panics while it holds the turns")
+    }
+}
+
+impl Turn<'_> {
+    /// To be called when the fetch is answered without records.
+    pub fn on_used(mut self) {
+        self.length = Duration::ZERO;
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        if !self.length.is_zero() {
+            let taken_until = &mut self.responses.turns().taken_until;
+            taken_until.0 = taken_until.0.saturating_sub(self.length);
+        }
     }
 }
 
@@ -59,11 +90,28 @@ mod tests {
 
     use super::*;
 
+    fn use_turn(responses: &EmptyResponses, partitions: usize, now: Instant) -> Instant {
+        let turn = responses.take_turn(partitions, now);
+        let begins = turn.begins;
+        turn.on_used();
+        begins
+    }
+
+    #[test]
+    fn fetches_that_get_records_meanwhile_delay_no_later_one() {
+        let responses = EmptyResponses::default();
+        let now = Instant(Duration::from_secs(100));
+        for _ in 0..20 {
+            drop(Vec::from_iter((0..40).map(|_| responses.take_turn(1000, now))));
+        }
+        assert_eq!(use_turn(&responses, 12, now), now);
+    }
+
     #[test]
     fn only_a_crowd_waits_and_never_beyond_the_limit() {
         let responses = EmptyResponses::default();
         let now = Instant(Duration::from_secs(100));
-        let wait = |partitions| responses.take_turn(partitions, now).since(now);
+        let wait = |partitions| use_turn(&responses, partitions, now).since(now);
 
         assert_eq!(wait(100), Duration::ZERO);
         assert_eq!(wait(100), 100 * TURN_PER_PARTITION);
@@ -71,7 +119,7 @@ mod tests {
         assert_eq!(wait(1), Duration::ZERO);
 
         let later = now.after(2 * TURN_WAIT_MAX);
-        assert_eq!(responses.take_turn(100, later), later, "the crowd leaves no debt");
+        assert_eq!(use_turn(&responses, 100, later), later, "the crowd leaves no debt");
     }
 
     #[test]
@@ -83,7 +131,7 @@ mod tests {
         let mut answered = [0; 60];
 
         while let Some((now, consumer)) = expiries.pop_first() {
-            let turn = responses.take_turn(100, now);
+            let turn = use_turn(&responses, 100, now);
             assert!(turn.since(now) <= TURN_WAIT_MAX);
             if let Some(count) = answered.get_mut(turn.0.as_secs() as usize) {
                 *count += 1;

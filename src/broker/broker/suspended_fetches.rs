@@ -110,7 +110,9 @@ impl SuspendedFetches {
         let expiry = async {
             clock.sleep_until(deadline).await;
             if !has_records {
-                clock.sleep_until(empty_responses.take_turn(partition_count, clock.now())).await;
+                let turn = empty_responses.take_turn(partition_count, clock.now());
+                clock.sleep_until(turn.begins).await;
+                turn.on_used();
             }
         };
         let may_have_records = tokio::select! {

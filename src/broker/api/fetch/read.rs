@@ -348,13 +348,16 @@ impl<'a> FetchRead<'a> {
 
         if self.is_empty() && self.limits.reader.follower.is_none() {
             let turn = ctx.broker.empty_responses().take_turn(self.partitions.len(), clock.now());
-            while self.is_empty() && clock.now() < turn {
+            while self.is_empty() && clock.now() < turn.begins {
                 let changed = tokio::select! {
                     biased;
-                    () = clock.sleep_until(turn) => break,
+                    () = clock.sleep_until(turn.begins) => break,
                     changed = poll_fn(|cx| session.watch.poll(cx)) => changed,
                 };
                 self.read_changed(ctx, session, &mut indexes, changed).await;
+            }
+            if self.is_empty() {
+                turn.on_used();
             }
         }
         session.watch.stop_polling();
