@@ -32,6 +32,8 @@ enum Outcome {
 
 struct Search {
     node: NodeId,
+    /// The offset of the next record to read.
+    next: Offset,
     outcomes: BTreeMap<TopicIdPartition, Outcome>,
 }
 
@@ -50,11 +52,14 @@ async fn delete_logs(
     strays: Vec<(TopicIdPartition, StrayLog)>,
 ) {
     let outcomes = strays.iter().map(|(id, _)| (*id, Outcome::Unknown)).cold_collect();
-    let mut search = Search { node: broker.node(), outcomes };
-    if let Err(error) = search.read_log(&broker, image.provenance.end).await {
-        warn!(%error, "stray logs are kept, because the metadata log cannot be searched for them");
-        return;
-    }
+    let mut search = Search { node: broker.node(), next: broker.quorum().log_start(), outcomes };
+    let image = match search.catch_up(&broker, image).await {
+        Ok(image) => image,
+        Err(error) => {
+            warn!(%error, "stray logs are kept, because the metadata log cannot be searched for them");
+            return;
+        }
+    };
 
     let removed = strays.into_iter().filter(|(id, _)| search.is_removed(*id, &image));
     let removed = Vec::from_iter(removed.map(|(_, stray)| stray));
@@ -62,12 +67,30 @@ async fn delete_logs(
 }
 
 impl Search {
+    /// Returns the image up to which it has read. A long search must not miss that the new replicas
+    /// were lost meanwhile.
+    async fn catch_up(
+        &mut self,
+        broker: &Broker,
+        first: Arc<MetadataImage>,
+    ) -> Result<Arc<MetadataImage>, String> {
+        self.read_log(broker, first.provenance.end).await?;
+
+        let latest = broker.image();
+        if latest.provenance.end <= first.provenance.end {
+            return Ok(first);
+        }
+        self.read_log(broker, latest.provenance.end).await?;
+        Ok(latest)
+    }
+
     async fn read_log(&mut self, broker: &Broker, end: Offset) -> Result<(), String> {
         let quorum = broker.quorum();
-        let mut at = quorum.log_start();
-        while at < end {
+        while self.next < end {
+            let at = self.next;
             let batches = quorum.read_some(at, end).await.map_err(|error| error.to_string())?;
-            at = batches.last().ok_or_else(|| format!("it lacks offset {at}"))?.next_offset();
+            self.next =
+                batches.last().ok_or_else(|| format!("it lacks offset {at}"))?.next_offset();
 
             for decoded in batches.iter().flat_map(|batch| decode_batch(batch, Offset(0))) {
                 self.on_record(&decoded.map_err(|error| error.to_string())?.record);
