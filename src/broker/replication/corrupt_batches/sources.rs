@@ -99,8 +99,8 @@ impl<'a> Sources<'a> {
 
         let mut patch = Patch::new(hole.clone(), rules);
         while patch.missing().is_some() {
-            if self.extend(&mut patch, rules).await.is_err() {
-                return !self.is_any_unknown;
+            if let Err(error) = self.extend(&mut patch, rules).await {
+                return matches!(error, PatchError::NoCopy(_)) && !self.is_any_unknown;
             }
             patch.take_batches();
         }
