@@ -14,6 +14,8 @@ const KIB: u64 = 1 << 10;
 const QUEUE_TIME_MIN: Duration = Duration::from_millis(6);
 /// A device that seeks needs long pieces, so its queue lasts for this many of its quickest syncs.
 const QUEUED_SYNCS: u32 = 5;
+/// The first syncs may wait behind work that began before the limit was in force.
+const LONE_SYNCS_MIN: u32 = 16;
 
 /// A lack of CPU time looks like a slow device, and must not stop the work.
 const LIMIT_MIN: u64 = 512 * KIB;
@@ -35,8 +37,10 @@ pub(super) struct BulkRule {
     /// The cost of the pieces that have begun and not ended.
     under_way: u64,
     last_small_sync: Option<Instant>,
-    /// Of the whole life, because recent syncs have waited in the queue that this time sizes.
-    quickest_sync: Option<Duration>,
+    /// Of the syncs without any piece beside them. The others have waited in the queue that this
+    /// time sizes, so a long queue would justify itself.
+    quickest_sync: Duration,
+    lone_syncs: u32,
 
     /// When a piece last began or ended.
     changed_at: Instant,
@@ -58,7 +62,8 @@ impl BulkRule {
             limit: LIMIT_MIN,
             under_way: 0,
             last_small_sync: None,
-            quickest_sync: None,
+            quickest_sync: Duration::MAX,
+            lone_syncs: 0,
             changed_at: Instant(Duration::ZERO),
             busy_time: Duration::ZERO,
             ended_cost: 0,
@@ -71,9 +76,12 @@ impl BulkRule {
     }
 
     pub fn on_small_sync(&mut self, begun: Instant, now: Instant) {
-        let took = now.since(begun);
-        self.quickest_sync = Some(self.quickest_sync.map_or(took, |quickest| quickest.min(took)));
         self.last_small_sync = Some(now);
+
+        if self.under_way == 0 && self.changed_at <= begun {
+            self.quickest_sync = self.quickest_sync.min(now.since(begun));
+            self.lone_syncs = self.lone_syncs.saturating_add(1);
+        }
     }
 
     /// The bytes of the next piece of `wanted`, or `None` until another piece has ended.
@@ -120,7 +128,11 @@ impl BulkRule {
     }
 
     fn queue_time(&self) -> Duration {
-        QUEUE_TIME_MIN.max(QUEUED_SYNCS * self.quickest_sync.unwrap_or_default())
+        if self.lone_syncs < LONE_SYNCS_MIN {
+            return QUEUE_TIME_MIN;
+        }
+
+        QUEUE_TIME_MIN.max(QUEUED_SYNCS * self.quickest_sync)
     }
 
     fn count_time(&mut self, now: Instant) {
@@ -225,9 +237,28 @@ mod tests {
     #[test]
     fn a_disk_that_seeks_gets_long_pieces() {
         let disk = Device { bytes_per_second: 150e6, seek: 8 * MS, latency: Duration::ZERO };
-        let outcome = run(&mut BulkRule::new(), disk, 12);
+        let mut rule = BulkRule::new();
+        for _ in 0..LONE_SYNCS_MIN {
+            rule.on_small_sync(rule.changed_at, rule.changed_at.after(disk.seek));
+        }
+
+        let outcome = run(&mut rule, disk, 12);
         assert!(outcome.share_of_rate > 0.4, "{}", outcome.share_of_rate);
         assert!(outcome.longest_queue < 80 * MS, "{:?}", outcome.longest_queue);
+    }
+
+    #[test]
+    fn a_node_that_starts_into_a_full_queue_does_not_keep_it() {
+        let mut rule = BulkRule::new();
+        let start = rule.changed_at;
+        rule.on_small_sync(start, start.after(200 * MS));
+
+        let bytes = rule.begin(1, Rivals::None, start).unwrap();
+        for _ in 0..100 {
+            rule.on_small_sync(start, start.after(200 * MS));
+        }
+        rule.on_ended(bytes, start);
+        assert_eq!(rule.queue_time(), QUEUE_TIME_MIN);
     }
 
     #[test]
