@@ -109,7 +109,7 @@ impl<F: Clone> PendingFlush<F> {
         }
 
         let last_batch = BatchMark::of(batch);
-        let new = || Box::new(SmallAppends { last_batch, copy: None });
+        let new = || Box::new(SmallAppends { last_batch, copy: None, expected_bytes: 0 });
         self.small_appends.get_or_insert_with(new).last_batch = last_batch;
     }
 

@@ -53,6 +53,9 @@ pub(super) struct SmallAppends {
     pub last_batch: BatchMark,
     /// All unflushed bytes of the log. `None` if there are none, or if they must be synced in place.
     pub copy: Option<AppendedBytes>,
+    /// The size of the last copy. A buffer that grows to it again would move its bytes many times.
+    #[serde(skip)]
+    pub expected_bytes: u32,
 }
 
 impl BatchMark {
@@ -64,7 +67,8 @@ impl BatchMark {
 impl SmallAppends {
     /// To be called when the first bytes after a flush are written at `position`.
     pub fn begin(&mut self, position: u32) {
-        self.copy = Some(AppendedBytes { position, follows: self.last_batch, bytes: Vec::new() });
+        let bytes = Vec::with_capacity(self.expected_bytes as usize);
+        self.copy = Some(AppendedBytes { position, follows: self.last_batch, bytes });
     }
 
     pub fn on_written(&mut self, parts: &[IoSlice<'_>], is_large: impl FnOnce(usize) -> bool) {
@@ -77,5 +81,6 @@ impl SmallAppends {
 
         copy.bytes.reserve(added);
         parts.iter().for_each(|part| copy.bytes.extend_from_slice(part));
+        self.expected_bytes = copy.bytes.len() as u32;
     }
 }
