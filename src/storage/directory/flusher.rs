@@ -240,7 +240,7 @@ impl Flusher {
     /// Requests a flush of everything that was written to `log` so far. This is cheap, and may be called
     /// under the log's lock.
     pub fn request_flush<M: Flushable>(&self, log: &Arc<M>) -> Result<(), Arc<DirectoryOffline>> {
-        self.shared.request(log.clone())
+        self.shared.request(log.flush_flags(), || log.clone())
     }
 
     /// Queues `log` at `deadline` (`flush.ms`), unless it already has a deadline.
@@ -392,16 +392,21 @@ impl Shared {
         self.queue.lock().expect("nothing panics while it holds the queue")
     }
 
-    fn request(&self, log: Arc<dyn Flushable>) -> Result<(), Arc<DirectoryOffline>> {
+    /// A busy log is mostly queued already, so `log` is called only if it is not.
+    fn request(
+        &self,
+        flags: &FlushFlags,
+        log: impl FnOnce() -> Arc<dyn Flushable>,
+    ) -> Result<(), Arc<DirectoryOffline>> {
         if let Some(offline) = self.offline.get() {
             return Err(offline.clone());
         }
-        if !log.flush_flags().request() {
+        if !flags.request() {
             return Ok(());
         }
 
-        let queued = self.enqueue(|queue| queue.queued.push(log.clone()));
-        queued.inspect_err(|_| _ = log.flush_flags().clear(QUEUED))
+        let queued = self.enqueue(|queue| queue.queued.push(log()));
+        queued.inspect_err(|_| _ = flags.clear(QUEUED))
     }
 
     /// Ends the flush of `log`, which is durable up to `end`, and clears the flags `done`.

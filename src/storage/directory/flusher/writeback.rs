@@ -76,7 +76,7 @@ impl Flusher {
 
         for log in logs {
             log.flush_flags().set(WRITE_BACK);
-            self.shared.request(log.clone())?;
+            self.shared.request(log.flush_flags(), || log.clone())?;
         }
 
         for log in logs {
