@@ -44,6 +44,13 @@ def test_a_step_passes_only_with_its_command_and_its_proof(check, kind, command,
     assert "later: ok" in done.stdout
 
 
+@pytest.mark.parametrize(("command", "code"), [("true", 0), ("false && true", 1), ("false; true", 1)])
+def test_a_step_that_the_shell_has_forgotten_keeps_its_verdict(check, command, code):
+    # Process 1 is no child of the shell, like a job whose id was used again.
+    done = check(f"beside first 1 '' '{command}'\nwait\nunfinished[0]=1\n")
+    assert done.returncode == code, done.stdout + done.stderr
+
+
 def test_the_steps_of_a_release_run_only_on_request(check):
     steps = "landing quick 1 '' true\nrelease slow 1 '' false\n"
     assert check(steps).returncode == 0
