@@ -7,6 +7,7 @@ import argparse
 import contextlib
 import resource
 import shlex
+import signal
 import string
 import sys
 import tempfile
@@ -14,6 +15,7 @@ import time
 import traceback
 from pathlib import Path
 
+import busy_disk
 import chart
 import coordinators
 import generator
@@ -27,11 +29,13 @@ import queues
 import report
 import scenarios
 import three_nodes
+import zones
 from brokers import ROOT
 from contestants import contestants
 
+MODULES = [scenarios, latency, coordinators, queues, three_nodes, keyed, busy_disk]
 SCENARIOS = sorted(
-    scenarios.SCENARIOS + latency.SCENARIOS + coordinators.SCENARIOS + queues.SCENARIOS + three_nodes.SCENARIOS + keyed.SCENARIOS,
+    (scenario for module in MODULES for scenario in module.SCENARIOS),
     key=lambda scenario: int(scenario.number.rstrip(string.ascii_lowercase)),
 )
 # What --headline runs, in this order. Those in which a contestant may fall behind come first.
@@ -49,6 +53,7 @@ def arguments():
     parser.add_argument(
         "--headline", action="store_true", help="the main scenarios, Ottla and Kafka as it ships"
     )
+    parser.add_argument("--production", action="store_true", help="the scenarios under production's conditions")
     parser.add_argument(
         "--quick", action="store_true", help="a tenth of the load, one repetition: is it alive, not how fast is it"
     )
@@ -60,7 +65,25 @@ def arguments():
     parser.add_argument("--dir", default=str(ROOT / "target/bench"), help="where the brokers keep their data")
     parser.add_argument("--cold", action="store_true", help="do not fill the page cache first")
     parser.add_argument("--write", action="store_true", help="write docs/benchmark.md and README.md")
-    return parser.parse_args()
+
+    usual = limited_disk.USUAL
+    disk = parser.add_argument_group("the limited disk")
+    disk.add_argument("--file-system", choices=limited_disk.MKFS, default=usual.file_system)
+    disk.add_argument("--mount-options", default=usual.mount_options, help="such as lazytime")
+    disk.add_argument("--disk-latency-ms", type=float, default=usual.latency_ms, help="of each operation")
+
+    args = parser.parse_args()
+    args.disk = limited_disk.Setup(args.file_system, args.mount_options, args.disk_latency_ms)
+    if unknown := set(args.scenarios) - {scenario.number for scenario in SCENARIOS}:
+        parser.error(f"no scenario has the number {min(unknown)}: --help lists them")
+    return args
+
+
+def chosen_scenarios(args):
+    by_number = {scenario.number: scenario for scenario in SCENARIOS}
+    if numbers := args.scenarios or (args.headline and HEADLINE):
+        return [by_number[number] for number in numbers]
+    return [scenario for scenario in SCENARIOS if scenario.is_production or not args.production]
 
 
 def repeat(scenario, broker, scale, repetitions):
@@ -82,7 +105,23 @@ def is_kafka(broker):
     return scenarios.nodes_of(broker)[0].kind == "kafka"
 
 
-def measure(scenario, make, directory, scale, repetitions, force, cache):
+def surround(broker, scenario, disk, cleanup):
+    """Gives the nodes the network and the disks of the scenario. The nodes end before those do."""
+    nodes = scenarios.nodes_of(broker)
+    if scenario.has_zones:
+        cleanup.enter_context(broker.connected())
+
+    limited = nodes if scenario.has_limited_disk else []
+    broker.volumes = [cleanup.enter_context(limited_disk.mounted_at(node.data, disk)) for node in limited]
+
+    for node in nodes:
+        cleanup.callback(lambda node: node.runs() and node.kill(), node)
+    # A killed node still waits for the operations that it has begun.
+    for volume in broker.volumes:
+        cleanup.callback(volume.lift_limits)
+
+
+def measure(scenario, make, directory, scale, repetitions, force, cache, disk):
     """The figures of a new broker, and the share of the machine that others used; once more where they disturbed it."""
     for _ in range(3):
         if cache:
@@ -90,9 +129,7 @@ def measure(scenario, make, directory, scale, repetitions, force, cache):
         broker = make(tempfile.mkdtemp(dir=directory), scenario)
         with contextlib.ExitStack() as cleanup:
             cleanup.callback(broker.discard)
-            for node in scenarios.nodes_of(broker) if scenario.has_limited_disk else []:
-                cleanup.enter_context(limited_disk.mounted_at(node.data))
-                cleanup.callback(lambda node: node.runs() and node.kill(), node)
+            surround(broker, scenario, disk, cleanup)
 
             broker.start()
             share = machine.Share()
@@ -115,9 +152,10 @@ def children_cpu():
 
 def main():
     args = arguments()
+    # An exception removes the mounts and the devices.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     scale = args.scale or (0.1 if args.quick else 1)
-    by_number = {scenario.number: scenario for scenario in SCENARIOS}
-    chosen = [by_number[number] for number in args.scenarios or (HEADLINE if args.headline else by_number)]
+    chosen = chosen_scenarios(args)
     everyone = contestants(args.before)
     if only := args.only or (args.headline and "Ottla,Ottla relaxed,Kafka"):
         everyone = {label: everyone[label] for label in only.split(",")}
@@ -128,7 +166,11 @@ def main():
     facts = {"Command": f"`{shlex.join(['ci/bench/run', *sys.argv[1:]])}`", "Commit": machine.commit()}
     facts |= {"Binary": machine.binary_version()} | machine.facts()
     facts["Disk"] = machine.disk(args.dir)
-    generator.build()
+    facts["Limited disk"] = str(args.disk)
+    facts["Between zones"] = f"a round trip of {zones.ROUND_TRIP_MS} ms"
+    print(report.facts_table(facts), flush=True)
+    if not all(scenario.is_production for scenario in chosen):
+        generator.build()
     go_programs.built("load")
     directory = Path(args.dir)
     directory.mkdir(parents=True, exist_ok=True)
@@ -137,6 +179,8 @@ def main():
     measured, sections, failed = {}, {}, []
     try:
         for scenario in chosen:
+            if not set(everyone) - set(scenario.without):
+                continue
             results, notes, failures = run(scenario, everyone, args, directory, scale, cache)
             failed += [f"{scenario.number} ({label})" for label in failures]
             notes += [f"The run of {label} failed." for label in failures]
@@ -171,7 +215,7 @@ def run(scenario, everyone, args, directory, scale, cache):
         for label in [label for label in labels[first:] + labels[:first] if label not in failures]:
             began, force = time.monotonic(), args.force or args.quick
             try:
-                repeated, others = measure(scenario, everyone[label], directory, scale, repetitions, force, cache)
+                repeated, others = measure(scenario, everyone[label], directory, scale, repetitions, force, cache, args.disk)
             except Exception:
                 traceback.print_exc()
                 failures.append(label)
@@ -186,7 +230,9 @@ def run(scenario, everyone, args, directory, scale, cache):
     if scenario.bare and labels:
         runs = [scenario.bare(directory, scale) for _ in range(repetitions)]
         seen["Bare disk"] = report.by_figure(runs)
-    notes = [method(scenario, repetitions, scale)]
+    # A series may consist of one event, which has no windows.
+    counts = [len(values) for figures in seen.values() for values in figures.values()]
+    notes = [method(scenario, max(counts, default=repetitions), scale)]
     if others_max > machine.OTHERS_SHARE_MAX:
         notes.append(f"Other processes used up to {others_max:.0%} of the machine meanwhile.")
     return {label: figures for label, figures in seen.items() if label not in failures}, notes, failures
@@ -194,7 +240,7 @@ def run(scenario, everyone, args, directory, scale, cache):
 
 def method(scenario, repetitions, scale):
     text = "Measured once" if repetitions == 1 else f"{repetitions} repetitions"
-    if not scenario.prepare:
+    if not scenario.prepare or scenario.warm_up is scenarios.no_warm_up:
         text += ", in a new process." if repetitions == 1 else ", each in a new process."
     elif scenario.warm_up_seconds:
         seconds = report.number(scenario.warm_up_seconds * scale)

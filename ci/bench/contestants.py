@@ -2,6 +2,7 @@
 
 import brokers
 from clusters import Cluster
+from zones import ClusterInZones
 
 NEVER = {"log.flush.interval.messages": 2**63 - 1}
 ALWAYS = {"log.flush.interval.messages": 1}
@@ -12,7 +13,7 @@ def contestant(kind, own_settings, **options):
         settings = own_settings | scenario.settings
         if scenario.nodes == 1:
             return brokers.make(kind, directory, settings, **options)
-        cluster = Cluster(directory, [kind] * scenario.nodes, options=settings)
+        cluster = (ClusterInZones if scenario.has_zones else Cluster)(directory, [kind] * scenario.nodes, options=settings)
         for node in cluster.nodes.values():
             vars(node).update(options)
         return cluster

@@ -2,18 +2,17 @@
 
 import contextlib
 import json
-import os
 import subprocess
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 import wire
 from clusters import wait_until
 from coordinators import command
 from latency import Figures
+from limited_disk import Counts
 from scenarios import FellBehindError, Measured, Scenario, nodes_of
 
 RECORD_BYTES = 1000
@@ -47,9 +46,8 @@ class DeviceWrites:
         directories = [node.data for node in nodes_of(broker)]
         subprocess.run(["sync", "--file-system", *directories], check=True)
 
-        devices = {directory.stat().st_dev for directory in directories}
-        rows = [Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read_text().split() for device in devices]
-        return DeviceWrites(sum(int(row[4]) for row in rows), sum(int(row[6]) * 512 for row in rows))
+        devices = {directory.stat().st_dev: Counts.of(directory) for directory in directories}.values()
+        return DeviceWrites(sum(counts.writes for counts in devices), sum(counts.written_bytes for counts in devices))
 
 
 def ask(node: Any, api: str, version: int, body: dict[str, Any]) -> Any:

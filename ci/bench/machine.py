@@ -14,6 +14,11 @@ from brokers import ROOT, TICKS_PER_SECOND
 
 OTHERS_SHARE_MAX = 0.1
 KERNEL_THREAD_FLAG = 0x200000
+# These settings decide when Linux writes back what a broker has not synced.
+DIRTY_PAGES = [
+    f"dirty_{name}"
+    for name in ("background_ratio", "background_bytes", "ratio", "bytes", "expire_centisecs", "writeback_centisecs")
+]
 
 
 def commit():
@@ -37,6 +42,7 @@ def facts():
         "Cores": f"{os.cpu_count()} x {model[0] if model else platform.machine()}",
         "Memory": f"{memory('MemTotal') >> 30} GiB",
         "Linux": platform.release(),
+        "Dirty pages": ", ".join(f"`vm.{name}={Path('/proc/sys/vm', name).read_text().strip()}`" for name in DIRTY_PAGES),
         "Java": java[0] if java else "none",
     }
 

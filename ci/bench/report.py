@@ -55,7 +55,8 @@ METHOD = """\
   acknowledges before the fsync. Where they take part, "Ottla relaxed" does not wait for the fsync, and "Kafka flush=1" does.
 - **Load.** The brokers run in turn, with the same client: franz-go for keyed records, groups, transactions and compaction, librdkafka for the rest.
   The client and all nodes share the machine's cores, so the broker's CPU time says more than the throughput.
-- **The limited disk** is an ext4 on a device with 3,000 operations and 125 MB a second, the base of AWS's gp3. Its emulation shares the cores, too.
+- **The limited disk** has the rates of the base of AWS's gp3. An operation has at most 256 KiB, up to 64 are under way, and they end in the order of their arrival.
+  A rate that was not used can be made up for within 0.1 s, and there is no write cache. The emulation shares the cores, too, and was not compared with a real volume.
 - **Keyed records** have 1 KB and acks=all. Their repetitions are windows of 7 s in one load. A latency runs from when a record is due until its
   acknowledgement. The figures of the device are for one copy, over the whole load and a sync after it. Before the load of 1,000 partitions,
   a single node gets 200 MB that are not measured, so Ottla's journal has its full size. It writes more while it grows.
@@ -67,11 +68,12 @@ A scenario's number is its name on the command line: `ci/bench/run 1 4`. [ci/REA
 """
 
 
+def facts_table(facts):
+    return "\n".join(["| | |", "|---|---|", *(f"| {name} | {value} |" for name, value in facts.items())])
+
+
 def document(facts, sections):
-    parts = ["| | |\n|---|---|"]
-    parts += [f"| {name} | {value} |" for name, value in facts.items()]
-    parts += ["", METHOD, *sections]
-    return "\n".join(parts)
+    return "\n".join([facts_table(facts), "", METHOD, *sections])
 
 
 HEADLINES = [

@@ -43,6 +43,10 @@ class Scenario:
     is_series: bool = False
     # Each node has a disk of its own, with the limits of a cloud's volume.
     has_limited_disk: bool = False
+    # Its nodes are as far apart as the zones of a cloud.
+    has_zones: bool = False
+    # It belongs to the page's part on production's conditions, and needs no generator of librdkafka.
+    is_production: bool = False
 
 
 class FellBehindError(Exception):
@@ -85,6 +89,10 @@ def warm_up(broker, scale):
     generator.produce(broker, "warm-up", int(400_000 * scale), 100, "-p", 0, "-a", -1)
     generator.consume(broker, "warm-up", int(400_000 * scale), "-p", 0)
     single_records(broker, "warm-up", 1, int(5000 * scale))
+
+
+def no_warm_up(broker, scale):
+    pass
 
 
 def one_partition(broker, scale):

@@ -1,4 +1,4 @@
-// Load on the coordinators of a broker, for ci/bench. Prints its figures as one JSON object.
+// Load on a broker, for ci/bench. Prints its figures as one JSON object.
 //
 //	load HOST:PORT TOPIC KIND CLIENTS AMOUNT
 //
@@ -36,6 +36,10 @@ var kinds = map[string]func(clients, amount int) figures{
 	"transactional-ids":   transactionalIDs,
 	"keyed-records":       keyedRecords,
 	"steady-records":      steadyRecords,
+	"fill":                fill,
+	"bulk-records":        bulkRecords,
+	"readers":             readers,
+	"idle-consumers":      idleConsumers,
 }
 
 func main() {
