@@ -1,6 +1,7 @@
 """Ottla beside Apache Kafka on this machine, in turn, driven by the same clients.
 
 Prints medians, spreads and ratios; with --write they replace the scenarios in docs/benchmark.md and the table in README.md.
+Those under production's conditions have a part of that page to themselves, where each replaces only its own section.
 """
 
 import argparse
@@ -21,9 +22,13 @@ import coordinators
 import generator
 import go_programs
 import keyed
+import keyed_clients
+import large_broker
 import latency
 import limited_disk
+import lone_records
 import machine
+import memory_limits
 import publishing
 import queues
 import report
@@ -33,7 +38,8 @@ import zones
 from brokers import ROOT
 from contestants import contestants
 
-MODULES = [scenarios, latency, coordinators, queues, three_nodes, keyed, busy_disk]
+MODULES = [scenarios, latency, coordinators, queues, three_nodes, keyed]
+MODULES += [busy_disk, keyed_clients, lone_records, large_broker]
 SCENARIOS = sorted(
     (scenario for module in MODULES for scenario in module.SCENARIOS),
     key=lambda scenario: int(scenario.number.rstrip(string.ascii_lowercase)),
@@ -106,12 +112,17 @@ def is_kafka(broker):
 
 
 def surround(broker, scenario, disk, cleanup):
-    """Gives the nodes the network and the disks of the scenario. The nodes end before those do."""
+    """Gives the nodes the memory, the network and the disks of the scenario. The nodes end before those do."""
     nodes = scenarios.nodes_of(broker)
+    if scenario.memory_limit_mib:
+        broker.cgroups = cleanup.enter_context(memory_limits.limited(len(nodes), scenario.memory_limit_mib << 20))
+        for node, cgroup in zip(nodes, broker.cgroups):
+            node.launcher = cgroup.launcher
+
     if scenario.has_zones:
         cleanup.enter_context(broker.connected())
 
-    limited = nodes if scenario.has_limited_disk else []
+    limited = nodes[scenario.nodes_on_plain_disk :] if scenario.has_limited_disk else []
     broker.volumes = [cleanup.enter_context(limited_disk.mounted_at(node.data, disk)) for node in limited]
 
     for node in nodes:
@@ -252,9 +263,15 @@ def method(scenario, repetitions, scale):
 
 def write(facts, measured, sections):
     page, readme = ROOT / "docs/benchmark.md", ROOT / "README.md"
-    in_order = [sections[s.number] for s in SCENARIOS if s.number in sections]
-    scenarios = report.document(facts, in_order)
-    page.write_text(report.with_generated(page.read_text(), scenarios))
+    ran = [scenario for scenario in SCENARIOS if scenario.number in sections]
+    if production := {s.number: sections[s.number] for s in ran if s.is_production}:
+        order = [scenario.number for scenario in SCENARIOS]
+        page.write_text(report.with_production(page.read_text(), facts, production, order))
+
+    in_order = [sections[s.number] for s in ran if not s.is_production]
+    if not in_order:
+        return
+    page.write_text(report.with_generated(page.read_text(), report.document(facts, in_order)))
     if CHARTED in measured:
         (ROOT / "docs" / CHART).write_text(chart.latency_against_partitions(measured[CHARTED]))
     readme.write_text(report.with_headlines(readme.read_text(), measured))

@@ -123,7 +123,7 @@ def overload(cluster: Any, scale: float, repetitions: int) -> list[Figures]:
     outcome = {
         "peak MiB of the largest node": max(node.memory_mib("VmHWM") for node in nodes_of(cluster)),
         "leaders that moved": leader_epochs(cluster) - epochs,
-        "ISRs that shrank": production.metric(cluster, "kafka_server_replicamanager_isrshrinks_total"),
+        "ISRs that shrank": production.Metrics(cluster).total("kafka_server_replicamanager_isrshrinks_total"),
     }
     return joined(series, [outcome | impairments(cluster)])
 

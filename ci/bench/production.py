@@ -133,20 +133,24 @@ def is_ottla(broker: Any) -> bool:
     return bool(nodes_of(broker)[0].kind == "ottla")
 
 
-def metric(broker: Any, series: str) -> float:
-    """The sum over Ottla's nodes of all series whose name and labels begin this way."""
-    lines = []
-    for node in nodes_of(broker):
-        url = json.loads(node.ports_file.read_text())["http_url"]
-        with urllib.request.urlopen(f"{url}/metrics", timeout=60) as page:
-            lines += [line for line in page.read().decode().splitlines() if line.startswith(series)]
+class Metrics:
+    """One scrape of all of Ottla's nodes."""
 
-    assert lines, f"no node has the metric {series}"
-    return sum(float(line.rpartition(" ")[2]) for line in lines)
+    def __init__(self, broker: Any) -> None:
+        self.lines: list[str] = []
+        for node in nodes_of(broker):
+            url = json.loads(node.ports_file.read_text())["http_url"]
+            with urllib.request.urlopen(f"{url}/metrics", timeout=60) as page:
+                self.lines += page.read().decode().splitlines()
 
+    def total(self, prefix: str) -> float:
+        """The sum of all series whose name and labels begin this way."""
+        values = [float(line.rpartition(" ")[2]) for line in self.lines if line.startswith(prefix)]
+        assert values, f"no node has the metric {prefix}"
+        return sum(values)
 
-def requests(broker: Any, api: str = "") -> float:
-    return metric(broker, "kafka_network_requestmetrics_requests_total" + (f'{{request="{api}"' if api else ""))
+    def requests(self, api: str = "") -> float:
+        return self.total("kafka_network_requestmetrics_requests_total" + (f'{{request="{api}"' if api else ""))
 
 
 def impairments(broker: Any) -> Figures:

@@ -43,6 +43,10 @@ class Scenario:
     is_series: bool = False
     # Each node has a disk of its own, with the limits of a cloud's volume.
     has_limited_disk: bool = False
+    # So many of its first nodes keep the machine's disk all the same.
+    nodes_on_plain_disk: int = 0
+    # Each node has a cgroup of its own with this limit.
+    memory_limit_mib: int | None = None
     # Its nodes are as far apart as the zones of a cloud.
     has_zones: bool = False
     # It belongs to the page's part on production's conditions, and needs no generator of librdkafka.

@@ -1,5 +1,6 @@
 """The benchmark publishes only what a reader can repeat."""
 
+import runpy
 import subprocess
 import sys
 
@@ -30,3 +31,18 @@ def test_only_an_unforced_repeated_run_of_a_commit_is_written():
 
 def test_a_contestant_that_fell_behind_keeps_the_page_as_it_is():
     assert "no page is written: 7 (Ottla)" in last_words(p50_ms=13_000)
+
+
+def test_a_production_scenario_replaces_only_its_own_section():
+    report = runpy.run_path(str(ROOT / "ci/bench/report.py"))
+    page = headline = f"# Page\n\n{report['BEGIN']}\nheadline\n{report['END']}"
+    page += "\n\n## Other figures\n"
+
+    for number, commit in (("46a", "commit-a"), ("46", "commit-b"), ("46", "commit-c")):
+        facts = dict.fromkeys(report["FACTS_OF_RUN"], commit)
+        page = report["with_production"](page, facts, {number: f"## {number}. Title\n\nfigures\n"}, ["46", "46a"])
+
+    assert page.startswith(headline)
+    assert page.endswith("\n\n## Other figures\n")
+    assert "commit-b" not in page
+    assert page.index("### 46. ") < page.index("commit-c") < page.index("### 46a. ") < page.index("commit-a")
