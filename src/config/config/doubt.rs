@@ -10,7 +10,7 @@ use super::layers::{Origin, Setting};
 use super::option::split_list;
 use super::redact;
 use super::spelling::words;
-use super::suggest::distance;
+use super::suggest::distance_within;
 
 /// The options that decide about data and cluster, each with the names that other software has for it.
 const IDENTITY: [(&str, &[&str]); 8] = [
@@ -113,11 +113,11 @@ fn meant(key: &str, origin: &Origin) -> Option<&'static str> {
     (0..=skipped_max).find_map(|skipped| {
         let rest = words[skipped..].join(".");
         let is_near = |name: &str| {
-            distance(&rest, name) <= (name.len() / 4).min(3)
+            distance_within(&rest, name, (name.len() / 4).min(3)).is_some()
                 || rest.starts_with(&format!("{name}."))
         };
         let is_meant = |(name, others): &&(&str, &[&str])| {
-            is_near(name) || others.iter().any(|other| distance(&rest, other) <= 1)
+            is_near(name) || others.iter().any(|other| distance_within(&rest, other, 1).is_some())
         };
         IDENTITY.iter().find(is_meant).map(|(name, _)| *name)
     })
