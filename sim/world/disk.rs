@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use self::damage::FileKind;
 use self::device::StalledCalls;
 use self::faults::{FailureReason, Fault, Faults, eio};
+use self::lock::SimLock;
 use self::power_loss::SurvivingWrites;
 use self::removals::{Call, RemovalObserver};
 use self::tree::InodeId;
@@ -34,6 +35,7 @@ pub mod damage;
 pub mod device;
 pub mod faults;
 pub mod image;
+pub mod lock;
 pub mod power_loss;
 pub mod removals;
 mod steps;
@@ -742,7 +744,15 @@ impl File for SimFile {
         _ = self.disk().wait_for_device(|latency| &latency.read_micros).await;
     }
 
+    async fn write_back(&self) {
+        self.write_out().await;
+    }
+
     async fn sync(&self) -> io::Result<()> {
+        self.sync_prefix(u64::MAX).await
+    }
+
+    async fn sync_prefix(&self, end: u64) -> io::Result<()> {
         let path = &self.handle.path;
         self.disk().add_to_step("sync", path);
         let upto = self.disk().begin_sync(path.parent().unwrap_or(path))?;
@@ -761,23 +771,10 @@ impl File for SimFile {
             self.record(TraceEvent::from(format!("failed sync of {}", self.ino())));
             return Err(eio());
         }
-        volume.finish_sync(self.handle.ino, upto);
+        volume.finish_sync_prefix(self.handle.ino, upto, end);
         drop(state);
         self.record(TraceEvent::Sync { ino: self.ino() });
         Ok(())
-    }
-}
-
-/// An advisory lock. Released when dropped, or by the kernel when the process dies.
-pub struct SimLock {
-    file: SimFile,
-}
-
-impl Drop for SimLock {
-    fn drop(&mut self) {
-        if let Ok(mut state) = self.file.disk().state_if_alive() {
-            state.volume.unlock(self.file.handle.ino);
-        }
     }
 }
 

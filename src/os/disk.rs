@@ -337,6 +337,15 @@ impl File for TokioFile {
     async fn write_out(&self) {
         self.0.write_out().await;
     }
+
+    async fn write_back(&self) {
+        // After a failure the sync writes the rest, or reports why it cannot.
+        _ = self.0.write_unsent().await;
+    }
+
+    async fn sync_prefix(&self, end: u64) -> io::Result<()> {
+        self.0.sync_prefix(end).await
+    }
 }
 
 fn write_all(file: &fs::File, mut at: u64, mut parts: &[IoSlice<'_>]) -> io::Result<()> {
@@ -500,6 +509,26 @@ mod tests {
         file.sync().await.unwrap();
         file.drop_cache().unwrap();
         assert!(file.read_at(7, u32::MAX).await.unwrap() == lines[7..]);
+    }
+
+    #[tokio::test]
+    async fn the_sync_of_a_prefix_leaves_later_appends_to_the_next_sync() {
+        let (disk, dir) = disk();
+        let _lock = disk.lock(&dir.path().join(".lock")).unwrap();
+        let [journal, file] =
+            ["journal", "log"].map(|name| disk.open(&dir.path().join(name), Open::New).unwrap());
+        journal.sync_ahead_of_bulk().await.unwrap();
+        let half = "a line of thirty-two characters\n".repeat(4 << 10);
+        write(&file, 0, &half);
+        file.write_back().await;
+        assert!(!file.needs_write_out());
+
+        write(&file, half.len() as u64, &half);
+        file.sync_prefix(half.len() as u64).await.unwrap();
+        assert_eq!(file.needs_write_out(), disk.has_syncfs(dir.path()));
+
+        file.drop_cache().unwrap();
+        assert_eq!(text(&file).await, half.repeat(2));
     }
 
     #[test]

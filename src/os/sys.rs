@@ -97,6 +97,9 @@ pub unsafe trait System: Sync {
     /// They are not durable yet. A failed write-back is reported to `file`, and then not again.
     fn write_out(&self, file: &File, bytes: Range<u64>) -> io::Result<()>;
 
+    /// As fdatasync, for the first `len` bytes, if the system can. Otherwise it syncs them all.
+    fn sync_prefix(&self, file: &File, len: u64) -> io::Result<()>;
+
     /// Whether one `syncfs` may replace the fsync of each file in the file system of `root`.
     fn honours_syncfs(&self, root: &File) -> bool;
 

@@ -87,6 +87,8 @@ pub mod unwritten_indexes;
 mod upload;
 pub mod verify;
 pub mod write_error;
+#[doc(hidden)]
+pub mod writeback;
 
 #[cfg(test)]
 mod tests;
@@ -532,6 +534,9 @@ impl<E: Env> Log<E> {
             let file = self.segments.write_snapshot(self.end(), &snapshot)?;
             self.pending_checkpoint.on_snapshot(self.end(), file);
         }
+
+        let active = self.segments.active();
+        self.pending_checkpoint.on_indexes_open(active.base(), active.index_files().count());
         let changes = self.pending_checkpoint.begin(|| self.segments.checksums(&self.epochs));
         Ok(LogCheckpoint::new(&self.segments, &self.offsets, changes, &self.epochs))
     }

@@ -30,6 +30,7 @@ use crate::log::Log;
 use crate::log::flush_batch::FlushBatch;
 use crate::log::small_appends::Unflushed;
 use crate::log::write_error::WriteError;
+use crate::log::writeback::{SegmentPrefix, Writeback};
 use crate::metadata::topic::PartitionRegistration;
 use crate::partition::changes::ChangedPartitions;
 use crate::partition::corruption::ReportedSegments;
@@ -463,6 +464,21 @@ impl Flushable for Partition {
 
     fn bulk_to_write(&self) -> Option<DynFile> {
         self.lock_if_unpacked()?.log.bulk_to_write()
+    }
+
+    fn plan_writeback(&self) -> Writeback<DynFile> {
+        match self.lock_if_unpacked() {
+            None => Writeback::Nothing,
+            Some(state) if state.unavailable.is_some() => Writeback::InPlace,
+            Some(state) => state.log.plan_writeback(),
+        }
+    }
+
+    fn on_written_back(&self, prefix: &SegmentPrefix<DynFile>) {
+        let mut state = self.lock();
+        if !state.is_deleted() {
+            state.log.on_written_back(prefix);
+        }
     }
 
     fn begin_flush(&self, batch: &mut FlushBatch<DynFile>) -> Option<Offset> {

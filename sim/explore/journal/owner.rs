@@ -19,6 +19,7 @@ use ottla::log::flush_batch::FlushBatch;
 use ottla::log::producer_state::AppendOrigin;
 use ottla::log::recovery::KnownState;
 use ottla::log::small_appends::Unflushed;
+use ottla::log::writeback::{SegmentPrefix, Writeback};
 use ottla::log::{Log, LogConfig};
 use ottla::protocol::records::batch::Batch;
 use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
@@ -169,6 +170,14 @@ impl Flushable for OwnedLog {
 
     fn begin_small_flush(&self) -> Unflushed<DynFile> {
         self.log().begin_small_flush()
+    }
+
+    fn plan_writeback(&self) -> Writeback<DynFile> {
+        self.log().plan_writeback()
+    }
+
+    fn on_written_back(&self, prefix: &SegmentPrefix<DynFile>) {
+        self.log().on_written_back(prefix);
     }
 
     fn begin_flush(&self, batch: &mut FlushBatch<DynFile>) -> Option<Offset> {

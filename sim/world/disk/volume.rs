@@ -338,6 +338,17 @@ impl Volume {
         self.file(ino).persist_before(upto);
     }
 
+    /// As `finish_sync`, but stops at the first write from `end` on, unless a later change needs it.
+    pub fn finish_sync_prefix(&mut self, ino: InodeId, upto: u64, end: u64) {
+        let file = self.file(ino);
+        let is_covered = |(seq, change): &(u64, Change)| {
+            *seq < upto && !matches!(change, Change::Write { at, .. } if *at >= end)
+        };
+
+        let covered = file.pending.iter().rposition(is_covered).map_or(0, |last| last + 1);
+        (0..covered).for_each(|_| file.persist_oldest());
+    }
+
     pub fn finish_sync_dir(&mut self, dir: InodeId, upto: u64) {
         self.tree.commit(Some(dir), upto);
         self.collect();

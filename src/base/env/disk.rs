@@ -176,6 +176,19 @@ pub trait File: Clone + Send + Sync + 'static {
     fn write_out(&self) -> impl Future<Output = ()> + Send {
         async {}
     }
+
+    /// As `write_out`, however few the bytes are. Files that are all written back before the first
+    /// of them is synced share one commit of the file system.
+    #[doc(hidden)]
+    fn write_back(&self) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+
+    /// As `sync`, for the bytes below `end`. Later appends would need a commit of their own.
+    #[doc(hidden)]
+    fn sync_prefix(&self, _end: u64) -> impl Future<Output = io::Result<()>> + Send {
+        self.sync()
+    }
 }
 
 /// Takes a lock under which others write to `disk`.

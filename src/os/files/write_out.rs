@@ -1,11 +1,14 @@
-//! Sends the unsynced bytes of a file to the device within the budget for bulk work.
+//! Sends the unsynced bytes of a file to the device within the budget for bulk work, and syncs a
+//! file without the bytes that were appended since.
 //!
 //! The kernel reports a failed write-back once to each open file. So each piece opens the file
 //! again, and the descriptor that syncs it still gets the error.
 
+use std::fs;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::Handle;
 
@@ -23,23 +26,21 @@ impl Handle {
 
     pub async fn write_out(self: &Arc<Handle>) {
         for _ in 0..PASSES_MAX {
-            if !self.needs_write_out() {
-                return;
-            }
-
-            let Some(bytes) = self.state().unsent.take() else { return };
             // After a failure the sync writes the rest, or reports why it cannot.
-            if self.write_pieces(bytes).await.is_err() {
+            if !self.needs_write_out() || self.write_unsent().await.is_err() {
                 return;
             }
         }
     }
 
-    async fn write_pieces(self: &Arc<Handle>, mut bytes: Range<u64>) -> io::Result<()> {
+    pub async fn write_unsent(self: &Arc<Handle>) -> io::Result<()> {
+        let Some(mut bytes) = self.state().unsent.take() else { return Ok(()) };
         let permits = self.permits();
+
         while !bytes.is_empty() {
-            let Some(piece) = permits.bulk.take(bytes.end - bytes.start).await else { break };
-            let written = bytes.start..bytes.start + piece.bytes();
+            let piece = permits.bulk.take(bytes.end - bytes.start).await;
+            let end = piece.as_ref().map_or(bytes.end, |piece| bytes.start + piece.bytes());
+            let written = bytes.start..end;
             bytes.start = written.end;
 
             let handle = self.clone();
@@ -50,6 +51,26 @@ impl Handle {
             permits.reads.run(write).await?;
         }
         Ok(())
+    }
+
+    /// Makes the writes below `end` durable.
+    pub async fn sync_prefix(self: &Arc<Handle>, end: u64) -> io::Result<()> {
+        let Some(descriptor) = self.descriptor_for_prefix(end) else { return self.sync().await };
+
+        let system = self.system();
+        self.permits().syncs.run(move || system.sync_prefix(&descriptor, end)).await
+    }
+
+    /// `None` if the whole file must be synced, or may as well be.
+    fn descriptor_for_prefix(&self, end: u64) -> Option<Arc<fs::File>> {
+        // A range is trusted to the same file systems as a syncfs.
+        self.root()?;
+
+        let state = self.state();
+        let may_have_missed_error =
+            state.epoch_unseen > self.device.epoch_synced.load(Ordering::SeqCst);
+        let has_grown = state.unsent.0.as_ref().is_some_and(|unsent| unsent.end > end);
+        state.descriptor.clone().filter(|_| has_grown && !may_have_missed_error)
     }
 }
 

@@ -144,6 +144,32 @@ unsafe impl System for Linux {
         }
     }
 
+    /// `msync` is the one call that syncs a range with its metadata. The mapping only names that
+    /// range, and no page of it is touched.
+    fn sync_prefix(&self, file: &File, len: u64) -> io::Result<()> {
+        let len = usize::try_from(len).map_err(io::Error::other)?;
+        // For a file that is only open for reading, `msync` would succeed and do nothing. With this
+        // access, the mapping of such a file fails instead.
+        let access = libc::PROT_READ | libc::PROT_WRITE;
+        let anywhere = std::ptr::null_mut();
+
+        // SAFETY: `file` is open, and a new mapping changes no memory that is in use.
+        let mapping =
+            unsafe { libc::mmap(anywhere, len, access, libc::MAP_SHARED, file.as_raw_fd(), 0) };
+        if mapping == libc::MAP_FAILED {
+            return file.sync_data();
+        }
+
+        // SAFETY: `mapping` has `len` bytes.
+        let synced = match unsafe { libc::msync(mapping, len, libc::MS_SYNC) } {
+            0 => Ok(()),
+            _ => Err(io::Error::last_os_error()),
+        };
+        // SAFETY: nothing refers to the mapping.
+        unsafe { libc::munmap(mapping, len) };
+        synced
+    }
+
     fn honours_syncfs(&self, root: &File) -> bool {
         syncfs::honours_syncfs(root)
     }

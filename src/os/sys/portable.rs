@@ -79,6 +79,10 @@ unsafe impl System for Portable {
         Err(io::ErrorKind::Unsupported.into())
     }
 
+    fn sync_prefix(&self, file: &File, _len: u64) -> io::Result<()> {
+        file.sync_data()
+    }
+
     fn honours_syncfs(&self, _root: &File) -> bool {
         false
     }

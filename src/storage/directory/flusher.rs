@@ -6,13 +6,14 @@
 //!   fsync. Logs that are queued meanwhile share the next one, so no timer is needed.
 //! - `in_place` syncs the files of any other log, in a task for which no small log waits.
 //!
-//! `writeback` later sends the logs of the journal the second way, too, and so frees the journal.
+//! `writeback` later syncs the segments of the journal's logs beside their flushes, and so frees it.
 //! `leaving` takes a log out of the journal before any change other than an append.
 //!
 //! 1. A flush covers only what was written before it began. The simulator's `DurableBeforeAck`
 //!    compares each durable end with the disk.
-//! 2. A log is in one flush at a time, and nothing else syncs its active segment. So the flush
-//!    learns of each failure. `take_queued` and `finish` assert the flag `FLUSHING`.
+//! 2. A log is in one flush at a time: `take_queued` and `finish` assert the flag `FLUSHING`. Its
+//!    segments are in one sync at a time, because Linux reports a failed write to only one of
+//!    them: each sync runs inside `sync_alone`.
 //! 3. A failed sync is never retried: the pages may be lost although they still read back. The
 //!    directory is offline from then on, and every request fails at once. The simulator's
 //!    `FailedSyncNeverDurable` checks this.
@@ -45,6 +46,7 @@ use crate::log::append::AppendError;
 use crate::log::flush_batch::FlushBatch;
 use crate::log::small_appends::Unflushed;
 use crate::log::write_error::{is_disk_full, is_out_of_resources, is_too_many_open_files};
+use crate::log::writeback::{SegmentPrefix, Writeback};
 use crate::metrics::histogram::{Distribution, Histogram};
 use crate::types::{DirectoryId, Instant, Offset, TopicIdPartition};
 
@@ -73,6 +75,13 @@ pub trait Flushable: Send + Sync + 'static {
         None
     }
 
+    fn plan_writeback(&self) -> Writeback<DynFile> {
+        Writeback::InPlace
+    }
+
+    /// The prefix that `plan_writeback` has named is synced.
+    fn on_written_back(&self, _prefix: &SegmentPrefix<DynFile>) {}
+
     /// Adds the files and directories that hold unsynced bytes, and answers the end that is durable once
     /// they are synced. `None` if the log need not be told.
     fn begin_flush(&self, batch: &mut FlushBatch<DynFile>) -> Option<Offset>;
@@ -94,6 +103,10 @@ const SCHEDULED: u8 = 2;
 const FLUSHING: u8 = 4;
 /// Somebody waits for the end of a flush in place.
 const WRITE_BACK: u8 = 8;
+/// The segments are in a sync, of a flush or of the writeback.
+const SYNCING: u8 = 16;
+/// Another sync waits for the end of that one.
+const SYNC_AWAITED: u8 = 32;
 
 /// Why a log directory takes no more writes.
 #[derive(Debug, thiserror::Error)]
@@ -192,6 +205,11 @@ impl FlushFlags {
     /// Clears bits. Returns all bits as they were before.
     fn clear(&self, bit: u8) -> u8 {
         self.0.fetch_and(!bit, Ordering::AcqRel)
+    }
+
+    /// Returns whether the caller has got the flag `SYNCING`. If not, its holder wakes the caller.
+    fn take_sync(&self) -> bool {
+        self.0.fetch_or(SYNCING | SYNC_AWAITED, Ordering::AcqRel) & SYNCING == 0
     }
 
     /// Returns whether the caller must put the log into the queue.
@@ -429,6 +447,28 @@ impl Shared {
             && let Err(offline) = self.enqueue(|queue| queue.queued.push(log.clone()))
         {
             log.on_flush_failed(&offline);
+        }
+    }
+
+    /// Runs `sync` when no other sync has the segments of these logs, unless the directory is
+    /// offline by then. A failure takes it offline before the next sync can begin.
+    async fn sync_alone(&self, logs: &[&FlushFlags], sync: impl Future<Output = io::Result<()>>) {
+        for flags in logs {
+            // The wait fails only after the end of the loop, when no result counts any more.
+            if flags.set(SYNCING) && self.until(|_| flags.take_sync()).await.is_err() {
+                return;
+            }
+        }
+
+        if self.offline.get().is_none()
+            && let Err(error) = sync.await
+        {
+            self.go_offline(error);
+        }
+
+        let before = logs.iter().fold(0, |all, flags| all | flags.clear(SYNCING | SYNC_AWAITED));
+        if before & SYNC_AWAITED != 0 {
+            self.changed.notify_waiters();
         }
     }
 

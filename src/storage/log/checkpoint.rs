@@ -1,6 +1,7 @@
 //! A checkpoint syncs everything that recovery would otherwise compute again: indexes, leader epochs and
 //! producers. Only then does the recovery point rise, so that recovery can trust everything below it.
 
+use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use crate::log::checksums::{CHECKSUMS_FILE, LogChecksums};
 use crate::log::epochs::LeaderEpochs;
 use crate::log::offsets::LogOffsets;
 use crate::log::packed::no_files;
-use crate::log::parallel::try_at_once;
+use crate::log::parallel::{BACKGROUND_CALLS_MAX, try_at_once};
 use crate::log::segments::Segments;
 use crate::log::unwritten_indexes::{self, UnwrittenIndexes};
 use crate::log::write_error::WriteError;
@@ -25,6 +26,9 @@ pub const LEADER_EPOCH_FILE: &str = "leader-epoch-checkpoint";
 /// The records since the last producer snapshot must be this many times its size, because it has all producers of the log.
 const RECORD_BYTES_PER_SNAPSHOT_BYTE: u64 = 8;
 
+/// Those of offsets and of times.
+const INDEXES_PER_SEGMENT: usize = 2;
+
 /// What the next checkpoint of a log has to make durable.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
@@ -34,6 +38,9 @@ pub struct PendingCheckpoint<F> {
     files: Vec<F>,
     /// The segment whose transaction index is among `files`.
     txn_index_of: Option<Offset>,
+    /// The segment whose two indexes have durable names, or get them by the next checkpoint.
+    named_indexes: Option<Offset>,
+    has_new_indexes: bool,
     epochs_changed: bool,
     /// `partition.checksums` exists, and so must be kept up to date.
     has_checksums: bool,
@@ -63,6 +70,8 @@ impl<F: Clone> PendingCheckpoint<F> {
         PendingCheckpoint {
             files,
             txn_index_of: None,
+            named_indexes: None,
+            has_new_indexes: false,
             epochs_changed: false,
             has_checksums: false,
             has_empty_epoch: false,
@@ -113,6 +122,14 @@ impl<F: Clone> PendingCheckpoint<F> {
     /// To be called when the index files of the active segment are complete.
     pub fn on_index_completed(&mut self) {
         self.is_new_log = false;
+    }
+
+    /// To be called before `begin`, with the open indexes of the active segment at `base`.
+    pub(super) fn on_indexes_open(&mut self, base: Offset, count: usize) {
+        self.has_new_indexes |= count > 0 && self.named_indexes != Some(base);
+        if count == INDEXES_PER_SEGMENT {
+            self.named_indexes = Some(base);
+        }
     }
 
     pub fn on_epochs_changed(&mut self) {
@@ -179,6 +196,7 @@ impl<F: Clone> PendingCheckpoint<F> {
         self.files.extend(files);
         // A segment at the same base may come again, with another file.
         self.txn_index_of = None;
+        self.named_indexes = None;
         self.snapshots = snapshots;
         self.bytes_since_snapshot = replayed_bytes;
         self.bytes_since_checkpoint = 0;
@@ -215,6 +233,7 @@ impl<F: Clone> PendingCheckpoint<F> {
         Changes {
             checksums,
             files: std::mem::take(&mut self.files),
+            has_new_indexes: std::mem::take(&mut self.has_new_indexes),
             epochs_changed: std::mem::take(&mut self.epochs_changed),
             bytes: self.bytes_since_checkpoint,
         }
@@ -236,6 +255,7 @@ impl<F: Clone> PendingCheckpoint<F> {
         assert!(self.in_progress, "a checkpoint ends once");
         self.in_progress = false;
         self.files.extend(changes.files);
+        self.has_new_indexes |= changes.has_new_indexes;
         self.epochs_changed |= changes.epochs_changed;
     }
 
@@ -253,6 +273,7 @@ impl<F: Clone> PendingCheckpoint<F> {
 pub struct Changes<F> {
     checksums: Option<LogChecksums>,
     files: Vec<F>,
+    has_new_indexes: bool,
     epochs_changed: bool,
     /// Bytes since the previous checkpoint.
     bytes: u64,
@@ -333,6 +354,13 @@ impl<E: Env> LogCheckpoint<E> {
         Ok(())
     }
 
+    async fn write_back(&self) -> Result<(), Infallible> {
+        for file in self.changes.files.iter().chain(&self.files) {
+            file.write_back().await;
+        }
+        Ok(())
+    }
+
     async fn sync_files(&self) -> io::Result<()> {
         for file in self.changes.files.iter().chain(&self.files) {
             file.sync().await?;
@@ -340,7 +368,13 @@ impl<E: Env> LogCheckpoint<E> {
         Ok(())
     }
 
+    /// On ext4 each sync of a directory commits the file system, also if no name has changed.
     async fn sync_names(&self) -> io::Result<()> {
+        let Changes { files, has_new_indexes, epochs_changed, .. } = &self.changes;
+        if files.is_empty() && self.indexes.is_empty() && !has_new_indexes && !epochs_changed {
+            return Ok(());
+        }
+
         self.env.disk().sync_dir(&self.dir).await
     }
 
@@ -373,15 +407,23 @@ impl<E: Env> LogCheckpoint<E> {
     }
 }
 
-/// Up to this many logs are synced file by file, and side by side. They share a commit of the file
-/// system, and a flush finds few of their writes in the device's queue. More logs take a syncfs.
-pub(crate) const SYNCED_AT_ONCE: usize = 8;
+/// Up to this many logs are synced file by file, and side by side. More logs take a syncfs.
+const SYNCED_AT_ONCE: usize = 8;
 
 /// The same where that would sync each file of the directory. Each log keeps a descriptor meanwhile.
 pub(crate) const SYNCED_SINGLY_WITHOUT_SYNCFS_MAX: usize = 32;
 
 /// The files of more logs are written on another thread.
 const WRITTEN_INLINE_MAX: usize = 2;
+
+/// How the files of several checkpoints are synced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pace {
+    /// By a syncfs, if they are many. That fills the device's queue with all unsynced segments.
+    Quick,
+    /// Within the budget for bulk work, because clients wait for flushes.
+    Gentle,
+}
 
 /// Executes checkpoints of logs in one log directory. Returns a `CompletedCheckpoint` for each. If the disk
 /// is full, `checkpoints` still has all of them, and the caller abandons them. After any other error the
@@ -391,15 +433,29 @@ pub async fn write_checkpoints<E: Env>(
     directory: &Path,
     checkpoints: &mut Vec<LogCheckpoint<E>>,
 ) -> Result<Vec<CompletedCheckpoint>, WriteError> {
+    write_checkpoints_at(Pace::Quick, env, directory, checkpoints).await
+}
+
+pub(crate) async fn write_checkpoints_at<E: Env>(
+    pace: Pace,
+    env: &E,
+    directory: &Path,
+    checkpoints: &mut Vec<LogCheckpoint<E>>,
+) -> Result<Vec<CompletedCheckpoint>, WriteError> {
     let single_max = if env.disk().has_syncfs(directory) {
         SYNCED_AT_ONCE
     } else {
         SYNCED_SINGLY_WITHOUT_SYNCFS_MAX
     };
-    let single = checkpoints.len() <= single_max;
+    let single = pace == Pace::Gentle || checkpoints.len() <= single_max;
     let all = || env.disk().sync_all(directory);
     let write = if single { LogCheckpoint::write } else { LogCheckpoint::write_and_close };
     for_each(env, checkpoints, write).await?;
+
+    // The first sync then commits the file system for all these files.
+    if pace == Pace::Gentle {
+        let Ok(_) = try_at_once(BACKGROUND_CALLS_MAX, checkpoints, LogCheckpoint::write_back).await;
+    }
     if single {
         let synced = try_at_once(SYNCED_AT_ONCE, checkpoints, LogCheckpoint::sync_files).await;
         synced.map_err(WriteError::of_sync)?;
@@ -449,6 +505,20 @@ mod tests {
         let mut pending = pending(&[]);
         pending.on_snapshot(Offset(5), "snapshot");
         assert_eq!(pending.begin(LogChecksums::default).files, ["snapshot"]);
+    }
+
+    #[test]
+    fn the_names_of_indexes_are_synced_until_both_are_durable() {
+        let mut pending = pending(&[]);
+        let mut begin = |base, open| {
+            pending.on_indexes_open(Offset(base), open);
+            let changes = pending.begin(LogChecksums::default);
+            pending.finish(0);
+            changes.has_new_indexes
+        };
+
+        let steps = [begin(0, 0), begin(0, 1), begin(0, 2), begin(0, 2), begin(9, 2)];
+        assert_eq!(steps, [false, true, true, false, true]);
     }
 
     #[test]

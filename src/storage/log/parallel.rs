@@ -5,6 +5,9 @@ use std::task::Poll;
 
 const CALLS_MAX: usize = 16;
 
+/// So many small writes keep a cloud's volume busy, and a flush finds only them in its queue.
+pub(crate) const BACKGROUND_CALLS_MAX: usize = 4;
+
 /// The results are in the order of the items. The first error ends all calls.
 pub async fn try_each<'a, I, T, X, F>(
     items: &'a [I],

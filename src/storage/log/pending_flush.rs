@@ -83,6 +83,22 @@ impl<F: Clone> PendingFlush<F> {
         self.is_journaled
     }
 
+    /// Whether the active segment has all that the journal holds, and needs no other file or name.
+    pub(super) fn has_only_journaled_appends(&self) -> bool {
+        self.is_journaled && !self.needs_more_than_appends()
+    }
+
+    /// A replay creates no file. Nor does it overwrite a batch, which a failed write may have left.
+    fn needs_more_than_appends(&self) -> bool {
+        self.directory || self.parent || self.partition_metadata || self.partial_write.is_some()
+    }
+
+    /// To be called when the segments have all records below the durable end.
+    pub(super) fn on_written_back(&mut self) {
+        // A flush through the journal that is under way adds records that the segments may lack.
+        self.is_journaled &= self.is_flushing();
+    }
+
     pub fn use_journal(&mut self, is_used: bool) {
         self.uses_journal = is_used;
     }
@@ -164,10 +180,7 @@ impl<F: Clone> PendingFlush<F> {
     /// Begins a flush through the journal, if nothing but a few appended bytes has changed.
     pub fn begin_small(&mut self, end: Offset) -> Option<AppendedBytes> {
         assert!(self.flushing.is_none(), "one flush at a time, so that it covers a prefix");
-
-        // A replay creates no file. Nor does it overwrite a batch, which a failed write may have left.
-        let has_new_names = self.directory || self.parent || self.partition_metadata;
-        if has_new_names || self.partial_write.is_some() {
+        if self.needs_more_than_appends() {
             return None;
         }
 

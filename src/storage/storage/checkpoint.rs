@@ -21,15 +21,17 @@ use crate::directory::flusher::Flushable;
 use crate::directory::name::TopicPartition;
 use crate::directory::offset_checkpoint::{OffsetCheckpoint, Offsets};
 use crate::directory::reserve::ReserveUse;
-use crate::env::clock::Clock;
 use crate::env::disk::Disk;
 use crate::env::erased::DynEnv;
 use crate::env::{Branches, Env};
-use crate::log::checkpoint;
+use crate::log::checkpoint::{self, Pace};
 use crate::log::write_error::WriteError;
 use crate::partition::Partition;
 use crate::storage::Storage;
 use crate::types::bound::Bound;
+
+/// So many logs share the commits of a gentle checkpoint. Each keeps a few descriptors meanwhile.
+const GENTLE_LOGS_MAX: usize = 128;
 
 /// The result of writing a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,16 +116,24 @@ impl Storage {
         room: Option<ReserveUse>,
     ) -> CheckpointOutcome {
         let mut done = CheckpointOutcome::Written;
-        // A syncfs would fill the device's queue with all segments, and flushes would wait behind them.
         let is_gentle = room.is_none() && directory.flusher.is_journal_in_use();
+        let pace = if is_gentle { Pace::Gentle } else { Pace::Quick };
+
+        // A recovery point stays below the records that only the journal has.
+        let journaled = logs.iter().filter(|partition| partition.needs_writeback());
+        let journaled: Vec<Arc<dyn Flushable>> = journaled.map(|log| log.clone() as _).collect();
+        if directory.flusher.write_back_gently(&journaled).await.is_err() {
+            done = CheckpointOutcome::Offline;
+        }
+
         // A stop writes one checkpoint of all logs, because each sync costs time, and no client waits any
         // more.
         let together_max = match room {
-            _ if is_gentle => checkpoint::SYNCED_AT_ONCE,
             _ if !self.env.disk().has_syncfs(directory.files.path()) => {
                 checkpoint::SYNCED_SINGLY_WITHOUT_SYNCFS_MAX
             }
             Some(_) => logs.len().max(1),
+            None if is_gentle => GENTLE_LOGS_MAX.min(self.env.bound(Bound::LogsPerCheckpoint)),
             None => self.env.fit(Bound::LogsPerCheckpoint, logs.len().max(1)),
         };
         // A checkpoint has several unsynced files for each log.
@@ -134,13 +144,8 @@ impl Storage {
                 break;
             }
             if done == CheckpointOutcome::Written {
-                let begun = self.env.clock().now();
-                done = self.checkpoint_chunk(directory, some, &begin, room).await;
+                done = self.checkpoint_chunk(directory, some, &begin, room, pace).await;
                 some.iter().for_each(|partition| partition.pack());
-
-                if is_gentle && some.len() == together_max {
-                    directory.flusher.leave_room_after(begun).await;
-                }
             }
         }
         if done == CheckpointOutcome::Written {
@@ -158,16 +163,10 @@ impl Storage {
         logs: &[Arc<Partition>],
         begin: impl Fn(&Arc<Partition>) -> io::Result<Option<checkpoint::LogCheckpoint<DynEnv>>>,
         room: Option<ReserveUse>,
+        pace: Pace,
     ) -> CheckpointOutcome {
-        // A recovery point stays below the records that only the journal has.
-        let journaled = logs.iter().filter(|partition| partition.needs_writeback());
-        let journaled: Vec<Arc<dyn Flushable>> = journaled.map(|log| log.clone() as _).collect();
-        if directory.flusher.write_back(&journaled).await.is_err() {
-            return CheckpointOutcome::Offline;
-        }
-
         let done = loop {
-            match self.checkpoint_batch(directory, logs, &begin).await {
+            match self.checkpoint_batch(directory, logs, &begin, pace).await {
                 Err(error @ WriteError::DiskFull(_))
                     if directory.flusher.on_error(&error, room) == Remedy::Retry => {}
                 done => break done,
@@ -188,6 +187,7 @@ impl Storage {
         directory: &LogDirectory,
         logs: &[Arc<Partition>],
         begin: impl Fn(&Arc<Partition>) -> io::Result<Option<checkpoint::LogCheckpoint<DynEnv>>>,
+        pace: Pace,
     ) -> Result<(), WriteError> {
         if directory.flusher.offline().is_some() {
             return Ok(());
@@ -210,7 +210,7 @@ impl Storage {
         }
         let path = directory.files.path();
         let done = match failed {
-            None => checkpoint::write_checkpoints(&self.env, path, &mut begun).await,
+            None => checkpoint::write_checkpoints_at(pace, &self.env, path, &mut begun).await,
             Some(error) => Err(error),
         };
         match done {

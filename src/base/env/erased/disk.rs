@@ -176,6 +176,14 @@ impl File for DynFile {
     fn write_out(&self) -> impl Future<Output = ()> + Send {
         self.0.write_out()
     }
+
+    fn write_back(&self) -> impl Future<Output = ()> + Send {
+        self.0.write_back()
+    }
+
+    fn sync_prefix(&self, end: u64) -> impl Future<Output = io::Result<()>> + Send {
+        self.0.sync_prefix(end)
+    }
 }
 
 trait DiskObject: Send + Sync {
@@ -302,6 +310,8 @@ trait FileObject: Any + Send + Sync {
     fn sync_ahead_of_bulk(&self) -> Boxed<'_, io::Result<()>>;
     fn needs_write_out(&self) -> bool;
     fn write_out(&self) -> Boxed<'_, ()>;
+    fn write_back(&self) -> Boxed<'_, ()>;
+    fn sync_prefix(&self, end: u64) -> Boxed<'_, io::Result<()>>;
 }
 
 impl<F: File> FileObject for Erased<F> {
@@ -355,5 +365,13 @@ impl<F: File> FileObject for Erased<F> {
 
     fn write_out(&self) -> Boxed<'_, ()> {
         Box::pin(self.0.write_out())
+    }
+
+    fn write_back(&self) -> Boxed<'_, ()> {
+        Box::pin(self.0.write_back())
+    }
+
+    fn sync_prefix(&self, end: u64) -> Boxed<'_, io::Result<()>> {
+        Box::pin(self.0.sync_prefix(end))
     }
 }

@@ -76,11 +76,10 @@ impl Shared {
         let mut batch = FlushBatch::default();
         let ends: Vec<_> = logs.iter().map(|log| log.begin_flush(&mut batch)).collect();
 
-        if !batch.is_empty() && self.offline.get().is_none() {
+        if !batch.is_empty() {
+            let flags: Vec<_> = logs.iter().map(|log| log.flush_flags()).collect();
             let sync = || sync_batch(self.env.disk(), &self.directory, &batch);
-            if let Err(error) = self.timed_flush(sync()).await {
-                self.go_offline(error);
-            }
+            self.sync_alone(&flags, self.timed_flush(sync())).await;
         }
         drop(batch);
 

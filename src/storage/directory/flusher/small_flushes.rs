@@ -134,8 +134,12 @@ impl<'a> SmallFlushes<'a> {
             // The segments have found room for these records.
             Err(WriteError::DiskFull(_)) => {
                 self.on_written(usize::MAX, &Voids::new());
-                let disk = shared.env.disk();
-                shared.timed_flush(sync_batch(disk, &shared.directory, &self.segments)).await
+
+                let flags: Vec<_> =
+                    self.covered.iter().map(|each| each.log.flush_flags()).collect();
+                let sync = sync_batch(shared.env.disk(), &shared.directory, &self.segments);
+                shared.sync_alone(&flags, shared.timed_flush(sync)).await;
+                Ok(())
             }
             Err(WriteError::Failed(error)) => Err(journal.named(error)),
         }

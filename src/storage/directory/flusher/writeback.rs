@@ -1,11 +1,14 @@
 //! Syncs the segments whose records are in the journal, and frees the journal.
 //!
+//! The logs stay in the journal meanwhile, so no acknowledgement waits for their writeback. All
+//! segments go to the device first, within the budget for bulk work. Then each is synced up to
+//! where it had ended, so that one commit of the file system serves them all.
+//!
 //! While the journal has no room, or does not exist, all logs sync in place. That slows appends
 //! down, and loses nothing.
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::{DirectoryOffline, Flushable, Flusher, Phase, Queue, WRITE_BACK};
 use crate::directory::disk_errors::{DISK_FULL_RETRY_INTERVAL, Remedy};
@@ -17,19 +20,12 @@ use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::disk::{Disk, File};
 use crate::env::erased::disk::DynFile;
-use crate::log::checkpoint::SYNCED_AT_ONCE;
-use crate::log::parallel::try_each;
-use crate::types::Instant;
+use crate::log::parallel::{BACKGROUND_CALLS_MAX, try_at_once, try_each};
+use crate::log::writeback::{SegmentPrefix, Writeback};
 use crate::types::bound::Bound;
 
 /// Each file of the journal has at most this fraction of the disk.
 const DISK_PARTS: u64 = 64;
-
-/// A step that took longer has met a stall, and does not show how busy the device is.
-const PAUSE_MAX: Duration = Duration::from_millis(100);
-
-/// More logs share each commit of the file system, but still too few for a syncfs.
-const SYNCED_IN_A_HURRY: usize = 48;
 
 type Outcome = Result<(), Arc<DirectoryOffline>>;
 
@@ -46,32 +42,60 @@ impl Flusher {
         !self.shared.queue().journaled.is_empty()
     }
 
-    /// Writes a few logs back at a time, unless the journal is full or the node stops.
-    async fn write_back_slowly(&self, mut logs: &[Arc<dyn Flushable>]) -> Outcome {
-        let may_wait = |queue: &Queue| queue.journaled.has_room() && queue.phase == Phase::Running;
-        while !logs.is_empty() && may_wait(&self.shared.queue()) {
-            let must_hurry = self.shared.queue().journaled.is_half_full();
-            let count = if must_hurry { SYNCED_IN_A_HURRY } else { SYNCED_AT_ONCE };
-            let (step, rest) = logs.split_at(count.min(logs.len()));
-            logs = rest;
+    /// As `write_back`, beside the flushes of `logs`. It covers what was durable before this call.
+    pub(crate) async fn write_back_gently(&self, logs: &[Arc<dyn Flushable>]) -> Outcome {
+        let written = try_at_once(BACKGROUND_CALLS_MAX, logs, |log| self.write_prefix(log));
+        let Ok(plans) = written.await;
 
-            let begun = self.shared.env.clock().now();
-            self.write_back(step).await?;
-            if !must_hurry && !logs.is_empty() {
-                self.leave_room_after(begun).await;
+        let mut prefixes = Vec::new();
+        let mut in_place = Vec::new();
+        for (log, plan) in logs.iter().zip(plans) {
+            match plan {
+                Writeback::Nothing => {}
+                Writeback::Prefix(prefix) => prefixes.push((log, prefix)),
+                Writeback::InPlace => in_place.push(log.clone()),
             }
         }
-        self.write_back(logs).await
+
+        let synced = try_at_once(BACKGROUND_CALLS_MAX, &prefixes, |(log, prefix)| {
+            self.sync_prefix(log, prefix)
+        });
+        let Ok(_) = synced.await;
+        self.write_back(&in_place).await
     }
 
-    /// Pauses for as long as a step of background syncs has taken, so that flushes find the device free.
-    pub(crate) async fn leave_room_after(&self, begun: Instant) {
-        let clock = self.shared.env.clock();
-        clock.sleep(clock.now().since(begun).min(PAUSE_MAX)).await;
+    async fn write_prefix(
+        &self,
+        log: &Arc<dyn Flushable>,
+    ) -> Result<Writeback<DynFile>, Infallible> {
+        // A stop waits for all logs, and they then share a syncfs.
+        if !self.is_running() {
+            return Ok(Writeback::InPlace);
+        }
+
+        let plan = log.plan_writeback();
+        if let Writeback::Prefix(prefix) = &plan {
+            prefix.file.write_back().await;
+        }
+        Ok(plan)
+    }
+
+    async fn sync_prefix(
+        &self,
+        log: &Arc<dyn Flushable>,
+        prefix: &SegmentPrefix<DynFile>,
+    ) -> Result<(), Infallible> {
+        let sync = || self.timed(prefix.file.sync_prefix(prefix.bytes));
+        self.shared.sync_alone(&[log.flush_flags()], sync()).await;
+
+        if self.offline().is_none() {
+            log.on_written_back(prefix);
+        }
+        Ok(())
     }
 
     /// Returns when all that `logs` had in the journal is synced in place.
-    pub(crate) async fn write_back(&self, logs: &[Arc<dyn Flushable>]) -> Outcome {
+    pub(super) async fn write_back(&self, logs: &[Arc<dyn Flushable>]) -> Outcome {
         write_out(logs).await;
 
         for log in logs {
@@ -186,7 +210,7 @@ impl Flusher {
         let logs = self.shared.queue().journaled.on_switched();
         drop(journal);
 
-        self.write_back_slowly(&logs).await
+        self.write_back_gently(&logs).await
     }
 
     async fn recycle(&self, file: &mut JournalFile) -> Outcome {

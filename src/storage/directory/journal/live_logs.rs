@@ -45,11 +45,6 @@ impl<L: Clone> LiveLogs<L> {
         self.current.len() + self.previous.len() < logs_max || self.contains(id)
     }
 
-    /// Whether the writeback must hurry, or flushes will find no room.
-    pub fn is_half_full(&self) -> bool {
-        self.used_bytes >= self.bytes_max / 2
-    }
-
     pub fn is_empty(&self) -> bool {
         self.current.is_empty() && self.previous.is_empty()
     }

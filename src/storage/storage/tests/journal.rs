@@ -7,11 +7,13 @@ use super::node::Promises;
 use super::*;
 use crate::config::broker::BrokerConfig;
 use crate::config::builder::ExpectedCluster;
+use crate::directory::flusher::Flushable;
 use crate::directory::journal::frame::{Append, BLOCK_BYTES, FrameBuilder, UncheckedFrame};
 use crate::directory::meta_properties::LOCKED_VERSION;
 use crate::directory::startup::{self, Copies};
 use crate::env::disk::Disk;
 use crate::log::small_appends::BatchMark;
+use crate::log::writeback::Writeback;
 use crate::protocol::records::batch::BatchHeader;
 use crate::types::LeaderEpoch;
 
@@ -95,6 +97,27 @@ fn a_start_replays_what_only_the_journal_has_and_removes_it() {
 
     assert_eq!(crashed.start().unwrap(), [0, 1, 2, 3, 4]);
     assert!(crashed.files("/journal-").is_empty() && crashed.kept().is_empty());
+}
+
+#[test]
+fn a_writeback_covers_only_what_the_log_had_when_it_was_planned() {
+    Crashed::after(1, async |node| {
+        let log: Arc<dyn Flushable> = node.hosted().unwrap().partition;
+        let plan = || match log.plan_writeback() {
+            Writeback::Prefix(prefix) => Some(prefix),
+            Writeback::Nothing => None,
+            Writeback::InPlace => panic!("only appends have happened"),
+        };
+
+        let earlier = plan().unwrap();
+        node.write_to_journal(1).await;
+        log.on_written_back(&earlier);
+
+        let later = plan().expect("only the journal has the last record");
+        assert!(later.bytes > earlier.bytes);
+        log.on_written_back(&later);
+        assert!(plan().is_none());
+    });
 }
 
 #[test]

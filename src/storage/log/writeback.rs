@@ -1,0 +1,57 @@
+//! Syncs the records that only the journal has made durable, while later appends go on to use it.
+
+use crate::env::{Env, FileOf};
+use crate::log::Log;
+use crate::types::Offset;
+
+/// What frees the journal of a log's present records.
+pub enum Writeback<F> {
+    Nothing,
+    Prefix(SegmentPrefix<F>),
+    /// More than appends has happened to the log, so it needs a flush in place.
+    InPlace,
+}
+
+/// The first bytes of the active segment.
+pub struct SegmentPrefix<F> {
+    pub file: F,
+    pub bytes: u64,
+    /// The offset after its last record.
+    end: Offset,
+    truncations: u32,
+}
+
+impl<E: Env> Log<E> {
+    #[doc(hidden)]
+    pub fn plan_writeback(&self) -> Writeback<FileOf<E>> {
+        if self.in_place_end() == self.durable_end() && !self.pending_flush.is_journaled() {
+            return Writeback::Nothing;
+        }
+
+        let active = self.segments.active();
+        match active.log_if_open() {
+            Some(file) if !self.failed && self.pending_flush.has_only_journaled_appends() => {
+                Writeback::Prefix(SegmentPrefix {
+                    file: file.clone(),
+                    bytes: active.size().into(),
+                    end: self.end(),
+                    truncations: self.offsets.truncations(),
+                })
+            }
+            _ => Writeback::InPlace,
+        }
+    }
+
+    /// To be called when `prefix` is synced. The durable end stays: only a flush moves it.
+    #[doc(hidden)]
+    pub fn on_written_back(&mut self, prefix: &SegmentPrefix<FileOf<E>>) {
+        if prefix.truncations != self.offsets.truncations() {
+            return;
+        }
+
+        self.offsets.on_flushed(prefix.end.min(self.durable_end()));
+        if self.in_place_end() == self.durable_end() {
+            self.pending_flush.on_written_back();
+        }
+    }
+}
