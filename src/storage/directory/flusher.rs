@@ -3,7 +3,8 @@
 //! A log with unflushed bytes is queued. The loop takes all queued logs, and each goes one of two ways:
 //!
 //! - `small_flushes` copies a few appended bytes of each log into the journal, by one write and one
-//!   fsync. Logs that are queued meanwhile share the next one, so no timer is needed.
+//!   fsync. Logs that are queued meanwhile share the next one, and
+//!   `gathering` decides whether that waits for more.
 //! - `in_place` syncs the files of any other log, in a task for which no small log waits.
 //!
 //! `writeback` later syncs the segments of the journal's logs beside their flushes, and so frees it.
@@ -23,13 +24,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use ottla_base::warn;
 use tokio::sync::Notify;
 
+use self::gathering::{Gathering, Wait};
 use self::in_place::InPlaceQueue;
 use self::small_flushes::SmallFlushes;
 use crate::directory::condition::{DiskCondition, RunningCall};
@@ -50,6 +52,7 @@ use crate::log::writeback::{SegmentPrefix, Writeback};
 use crate::metrics::histogram::{Distribution, Histogram};
 use crate::types::{DirectoryId, Instant, Offset, TopicIdPartition};
 
+mod gathering;
 mod in_place;
 mod leaving;
 mod small_flushes;
@@ -147,6 +150,9 @@ struct Shared {
     journal: tokio::sync::Mutex<Option<JournalFile>>,
     /// Wakes the loop when it waits.
     work: Notify,
+    /// The requests since the loop last took the queue, and the number at which it wants a wake-up.
+    requests: AtomicUsize,
+    requests_awaited: AtomicUsize,
     offline: OnceLock<Arc<DirectoryOffline>>,
     /// Wakes all callers of `until`.
     changed: Notify,
@@ -242,6 +248,8 @@ impl Flusher {
             }),
             journal: tokio::sync::Mutex::default(),
             work: Notify::new(),
+            requests: AtomicUsize::new(0),
+            requests_awaited: AtomicUsize::new(0),
             offline: OnceLock::new(),
             changed: Notify::new(),
             disk_full_warned: Mutex::new(None),
@@ -258,7 +266,13 @@ impl Flusher {
     /// Requests a flush of everything that was written to `log` so far. This is cheap, and may be called
     /// under the log's lock.
     pub fn request_flush<M: Flushable>(&self, log: &Arc<M>) -> Result<(), Arc<DirectoryOffline>> {
-        self.shared.request(log.flush_flags(), || log.clone())
+        self.shared.request(log.flush_flags(), || log.clone())?;
+
+        let requests = self.shared.requests.fetch_add(1, Ordering::SeqCst) + 1;
+        if requests == self.shared.requests_awaited.load(Ordering::SeqCst) {
+            self.shared.work.notify_one();
+        }
+        Ok(())
     }
 
     /// Queues `log` at `deadline` (`flush.ms`), unless it already has a deadline.
@@ -398,9 +412,12 @@ impl Flusher {
 /// The loop.
 async fn run(shared: Arc<Shared>) {
     let mut flushes = SmallFlushes::new(&shared);
+    let mut gathering = Gathering::new();
     while shared.wait().await {
-        shared.let_others_append().await;
-        flushes.flush_queued().await;
+        shared.let_others_append(gathering.next_wait()).await;
+        if let Some(flushed) = flushes.flush_queued().await {
+            gathering.on_flushed(flushed);
+        }
     }
     shared.end();
 }
@@ -557,13 +574,28 @@ impl Shared {
         }
     }
 
-    /// A sync needs as much CPU time as many appends. So connections that are ready may append first, and
-    /// this flush covers their records. There is no timer. With many logs there are enough records already,
-    /// and busy connections would take up to 50 ms.
-    async fn let_others_append(&self) {
-        if self.queue().queued.len() < LOGS_MANY {
-            self.env.yield_now().await;
+    async fn let_others_append(&self, wait: Wait) {
+        match wait {
+            Wait::Nothing => {}
+            // With many logs there are enough records, and busy connections would take up to 50 ms.
+            Wait::ReadyTasks if self.queue().queued.len() >= LOGS_MANY => {}
+            Wait::ReadyTasks => self.env.yield_now().await,
+            Wait::Requests { count, deadline } => self.wait_for_requests(count, deadline).await,
         }
+    }
+
+    async fn wait_for_requests(&self, count: usize, deadline: Instant) {
+        let clock = self.env.clock();
+        self.requests_awaited.store(count, Ordering::SeqCst);
+
+        while self.requests.load(Ordering::SeqCst) < count && clock.now() < deadline {
+            tokio::select! {
+                biased;
+                () = self.work.notified() => {}
+                () = clock.sleep_until(deadline) => break,
+            }
+        }
+        self.requests_awaited.store(0, Ordering::SeqCst);
     }
 
     fn go_offline(&self, error: io::Error) {

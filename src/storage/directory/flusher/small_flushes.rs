@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
+use super::gathering::Flushed;
 use super::{FLUSHING, Flushable, QUEUED, Shared, WRITE_BACK};
 use crate::directory::batch_sync::sync_batch;
 use crate::directory::journal::file::JournalFile;
@@ -45,13 +47,16 @@ impl<'a> SmallFlushes<'a> {
         }
     }
 
-    pub async fn flush_queued(&mut self) {
+    /// `None` if no log went to the journal.
+    pub async fn flush_queued(&mut self) -> Option<Flushed> {
         let shared = self.shared;
         let mut locked = shared.journal.lock().await;
         let journal = locked.as_mut().filter(|_| shared.queue().journaled.has_room());
 
         // Without room the voids are dropped, because both files of a full journal are recycled.
         let voids = std::mem::take(&mut shared.queue().voids);
+        let begun = shared.env.clock().now();
+        let covered = shared.requests.swap(0, Ordering::SeqCst);
         self.take_queued(journal.is_some(), &voids);
 
         if let Some(journal) = journal
@@ -61,11 +66,17 @@ impl<'a> SmallFlushes<'a> {
             shared.go_offline(error);
         }
 
+        // The responses bring new requests, which this flush has not missed.
+        let missed = shared.requests.load(Ordering::SeqCst);
+        let flushed = Flushed { covered, missed, begun, ended: shared.env.clock().now() };
+        let has_journaled = !self.covered.is_empty();
+
         self.frame.clear();
         self.segments.clear();
         for CoveredLog { log, end } in self.covered.drain(..) {
             shared.finish(log, Some(end), FLUSHING);
         }
+        has_journaled.then_some(flushed)
     }
 
     /// Sends each queued log its way, until the frame is full.
