@@ -116,6 +116,17 @@ pub trait Env: Clone + Send + Sync + 'static {
         task: impl Future<Output = ()> + Send + 'static,
     ) -> Self::Task;
 
+    /// As `spawn`, for votes and heartbeats, and for what they wait for. Such a task does not wait
+    /// for its turn among those of clients.
+    #[doc(hidden)]
+    fn spawn_urgent(
+        &self,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) -> Self::Task {
+        self.spawn(name, task)
+    }
+
     /// Runs long work on another thread: decompression, many file creations, removals. The work runs even
     /// if nobody waits for the result.
     fn offload<R: Send + 'static>(

@@ -32,6 +32,8 @@ const WAIT_MAX: Duration = Duration::from_millis(1);
 thread_local! {
     /// A call within another one needs no slot of its own.
     static IS_IN_CALL: Cell<bool> = const { Cell::new(false) };
+    /// The slots count the workers of the main runtime, so those of another one take none.
+    static ALWAYS_HANDS_OVER: Cell<bool> = const { Cell::new(false) };
     /// A thread tries the slot of its last call first, so that busy ones do not share a cache line.
     static LAST_SLOT: Cell<usize> = const { Cell::new(0) };
 }
@@ -82,7 +84,7 @@ impl BlockingCalls {
     }
 
     fn run_guarded(self: &Arc<Self>, call: &mut dyn FnMut()) {
-        let running = Call(self.take_slot());
+        let running = Call(if ALWAYS_HANDS_OVER.get() { None } else { self.take_slot() });
         IS_IN_CALL.set(true);
         if !self.is_watched.load(SeqCst) {
             self.wake_watchdog();
@@ -142,6 +144,11 @@ impl BlockingCalls {
 /// For a thread that serves no sockets: its calls need no slot.
 pub(super) fn allow_on_this_thread() {
     IS_IN_CALL.set(true);
+}
+
+/// For a thread of the `urgent` runtime.
+pub(super) fn always_hand_over_on_this_thread() {
+    ALWAYS_HANDS_OVER.set(true);
 }
 
 impl Drop for BlockingCalls {

@@ -12,7 +12,8 @@
 //!
 //! # The way through the files
 //!
-//! 1. This file builds the runtime, and the threads for long work.
+//! 1. This file builds the runtime, and the threads for long work. `urgent` keeps votes and
+//!    heartbeats apart from clients.
 //! 2. `disk` reads and writes the page cache. `files` bounds the open files, and `permits` the
 //!    threads of one log directory. `blocking` and `spare_worker` keep a worker free while writes
 //!    block. `bulk` keeps the device's queue short for small syncs.
@@ -42,7 +43,7 @@
 
 use std::future::Future;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use ottla_base::{env, types};
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -81,6 +82,7 @@ mod store;
 #[doc(hidden)]
 pub mod sys;
 mod tls;
+mod urgent;
 mod usage;
 
 #[cfg(not(unix))]
@@ -102,6 +104,8 @@ pub struct TokioEnv(Arc<Shared>);
 
 struct Shared {
     runtime: Handle,
+    /// Set if the runtime is ours. Otherwise its owner decides which threads there are.
+    urgent: OnceLock<Handle>,
     conns_max: usize,
     cores: usize,
     work: WorkerThreads,
@@ -126,6 +130,9 @@ impl TokioEnv {
         // The other half is for those who cannot ask the files for a descriptor, such as the store's client.
         let process_open_max = descriptors.files_max + descriptors.conns_max / 2;
         env.0.disk.files.process_open_max.get_or_init(|| process_open_max);
+
+        let urgent = urgent::start(runtime.handle())?;
+        env.0.urgent.get_or_init(|| urgent);
         Ok((runtime, env))
     }
 
@@ -168,6 +175,7 @@ impl TokioEnv {
             disk.blocking_calls().spare.get_or_init(|| spare);
         }
         TokioEnv(Arc::new(Shared {
+            urgent: OnceLock::new(),
             conns_max,
             cores: workers,
             work: WorkerThreads::new("ottla-work", workers),
@@ -257,6 +265,17 @@ impl Env for TokioEnv {
             Some(tasks) => tasks.spawn(&self.0.runtime, name, Box::pin(task)),
             None => self.0.runtime.spawn(task).abort_handle(),
         })
+    }
+
+    fn spawn_urgent(
+        &self,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) -> TokioTask {
+        match self.0.urgent.get() {
+            Some(urgent) => TokioTask(urgent.spawn(task).abort_handle()),
+            None => self.spawn(name, task),
+        }
     }
 
     fn offload<R: Send + 'static>(

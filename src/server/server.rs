@@ -255,7 +255,7 @@ impl Server {
             let pending = handshake::is_needed(&self.shared, &info).then(Arc::default);
             for socket in sockets {
                 let accepting = accept(self.shared.clone(), info.clone(), socket, pending.clone());
-                self.shared.env.spawn("accept", accepting);
+                spawn_for(info.role, &self.shared.env, "accept", accepting);
             }
         }
         Ok(())
@@ -332,11 +332,11 @@ fn accept_connection(
                 || shared.broker.tls().server(&listener.name).is_none()
                 || replaced.is_set()
             {
-                shared.env.spawn("connection", serving);
+                spawn_for(listener.role, &shared.env, "connection", serving);
                 return;
             }
             let serving = Box::pin(serving);
-            shared.env.spawn("connection", async move {
+            shared.env.spawn_urgent("connection", async move {
                 tokio::select! {
                     biased;
                     () = replaced.wait() => {}
@@ -346,6 +346,19 @@ fn accept_connection(
         }
         Err(full) => log_refusal(shared, listener, peer, &full),
     }
+}
+
+/// Votes and heartbeats come in on the listeners of controllers.
+fn spawn_for(
+    role: ListenerRole,
+    env: &DynEnv,
+    name: &'static str,
+    task: impl Future<Output = ()> + Send + 'static,
+) {
+    match role {
+        ListenerRole::Controller => env.spawn_urgent(name, task),
+        ListenerRole::Client | ListenerRole::InterBroker => env.spawn(name, task),
+    };
 }
 
 /// A counted connection, and why it must be closed unless it comes from a node.

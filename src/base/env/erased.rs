@@ -148,6 +148,14 @@ impl Env for DynEnv {
         self.0.env.spawn(name, Box::pin(task))
     }
 
+    fn spawn_urgent(
+        &self,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) -> DynTask {
+        self.0.env.spawn_urgent(name, Box::pin(task))
+    }
+
     /// Not `async`: the work runs even if nobody polls for its result.
     fn offload<R: Send + 'static>(
         &self,
@@ -209,6 +217,7 @@ trait EnvObject: Send + Sync {
     fn yield_now(&self) -> Boxed<'_, ()>;
     fn yield_core(&self);
     fn spawn(&self, name: &'static str, task: Boxed<'static, ()>) -> DynTask;
+    fn spawn_urgent(&self, name: &'static str, task: Boxed<'static, ()>) -> DynTask;
     fn offload(&self, work: AnyWork) -> Boxed<'_, AnyValue>;
     fn offload_for_peer(&self, work: AnyWork) -> Boxed<'_, AnyValue>;
     fn cores(&self) -> usize;
@@ -271,6 +280,10 @@ impl<E: Env> EnvObject for Erased<E> {
 
     fn spawn(&self, name: &'static str, task: Boxed<'static, ()>) -> DynTask {
         DynTask(Box::new(self.0.spawn(name, task)))
+    }
+
+    fn spawn_urgent(&self, name: &'static str, task: Boxed<'static, ()>) -> DynTask {
+        DynTask(Box::new(self.0.spawn_urgent(name, task)))
     }
 
     fn offload(&self, work: AnyWork) -> Boxed<'_, AnyValue> {

@@ -162,7 +162,7 @@ pub async fn start(
 ) -> Result<Started, StartError> {
     let (started, mut controller) = open(env, flusher, options).await?;
     let image = controller.catch_up().await?;
-    env.spawn("controller", controller.run());
+    env.spawn_urgent("controller", controller.run());
     Ok(Started { image, ..started })
 }
 

@@ -395,7 +395,7 @@ async fn start_on(
     let caught_up = catch_up(env, &mut controller, &quorum).await;
     let image = restore_on_failure(&disks, caught_up).await?;
     quorum.pool().confirm_cluster();
-    env.spawn("controller", controller.run());
+    env.spawn_urgent("controller", controller.run());
     restore_trust(&server, monitor, &image, &disks).await?;
     server.accept(late)?;
 
@@ -495,7 +495,7 @@ async fn serve_clients(
     server.accept(listeners)?;
     let interval = registration::heartbeat_interval(&broker.settings().config);
     let heartbeats = registration::send_heartbeats(broker.clone(), interval, registration);
-    broker.track_task(broker.env().spawn("heartbeats", never_blocking(heartbeats)));
+    broker.track_task(broker.env().spawn_urgent("heartbeats", never_blocking(heartbeats)));
     Ok(())
 }
 

@@ -5,20 +5,21 @@
 //! - `small_flushes` copies a few appended bytes of each log into the journal, by one write and one
 //!   fsync. Logs that are queued meanwhile share the next one, and
 //!   `gathering` decides whether that waits for more.
-//! - `in_place` syncs the files of any other log, in a task for which no small log waits.
+//! - `in_place` syncs the files of any other log, in a task for which no small log waits. The
+//!   metadata log goes there without the loop, because votes wait for it.
 //!
 //! `writeback` later syncs the segments of the journal's logs beside their flushes, and so frees it.
 //! `leaving` takes a log out of the journal before any change other than an append.
 //!
 //! 1. A flush covers only what was written before it began. The simulator's `DurableBeforeAck`
 //!    compares each durable end with the disk.
-//! 2. A log is in one flush at a time: `take_queued` and `finish` assert the flag `FLUSHING`. Its
+//! 2. A log is in one flush at a time: `begin_flush` and `finish` assert the flag `FLUSHING`. Its
 //!    segments are in one sync at a time, because Linux reports a failed write to only one of
 //!    them: each sync runs inside `sync_alone`.
 //! 3. A failed sync is never retried: the pages may be lost although they still read back. The
 //!    directory is offline from then on, and every request fails at once. The simulator's
 //!    `FailedSyncNeverDurable` checks this.
-//! 4. The queues are bounded by the number of logs: each is in them at most once. `take_queued`
+//! 4. The queues are bounded by the number of logs: each is in them at most once. `begin_flush`
 //!    asserts that each entry has the flag `QUEUED`, and clears it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -211,6 +212,13 @@ impl FlushFlags {
     /// Clears bits. Returns all bits as they were before.
     fn clear(&self, bit: u8) -> u8 {
         self.0.fetch_and(!bit, Ordering::AcqRel)
+    }
+
+    /// Takes a log out of the queue. An append from now on requests another flush.
+    fn begin_flush(&self) {
+        assert!(!self.set(FLUSHING), "a log enters the queue after its flush");
+        let before = self.clear(QUEUED);
+        assert!(before & QUEUED != 0, "a log is in the queue at most once");
     }
 
     /// Returns whether the caller has got the flag `SYNCING`. If not, its holder wakes the caller.
@@ -429,7 +437,7 @@ impl Shared {
 
     /// A busy log is mostly queued already, so `log` is called only if it is not.
     fn request(
-        &self,
+        self: &Arc<Self>,
         flags: &FlushFlags,
         log: impl FnOnce() -> Arc<dyn Flushable>,
     ) -> Result<(), Arc<DirectoryOffline>> {
@@ -440,12 +448,19 @@ impl Shared {
             return Ok(());
         }
 
-        let queued = self.enqueue(|queue| queue.queued.push(log()));
-        queued.inspect_err(|_| _ = flags.clear(QUEUED))
+        self.submit(log()).inspect_err(|_| _ = flags.clear(QUEUED))
+    }
+
+    /// `log` has the flag `QUEUED`, and is in no queue.
+    fn submit(self: &Arc<Self>, log: Arc<dyn Flushable>) -> Result<(), Arc<DirectoryOffline>> {
+        match log.journal_id() {
+            Some(_) => self.enqueue(|queue| queue.queued.push(log)),
+            None => self.flush_urgently(log),
+        }
     }
 
     /// Ends the flush of `log`, which is durable up to `end`, and clears the flags `done`.
-    fn finish(&self, log: Arc<dyn Flushable>, end: Option<Offset>, done: u8) {
+    fn finish(self: &Arc<Self>, log: Arc<dyn Flushable>, end: Option<Offset>, done: u8) {
         // If another sync of the directory has failed meanwhile, this one may have skipped lost pages.
         if let Some(offline) = self.offline.get() {
             return log.on_flush_failed(offline);
@@ -461,7 +476,7 @@ impl Shared {
             self.changed.notify_waiters();
         }
         if before & QUEUED != 0
-            && let Err(offline) = self.enqueue(|queue| queue.queued.push(log.clone()))
+            && let Err(offline) = self.submit(log.clone())
         {
             log.on_flush_failed(&offline);
         }

@@ -126,7 +126,7 @@ impl BrokerWatch {
                         .cloned()
                         .cold_collect(),
                 };
-                (broker.epoch, self.prober.env.spawn("watch-broker", watching.run()))
+                (broker.epoch, self.prober.env.spawn_urgent("watch-broker", watching.run()))
             });
         }
     }

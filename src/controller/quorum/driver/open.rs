@@ -198,7 +198,7 @@ impl Quorum {
             replica.raft.on_start(state, now, &mut replica.effects);
         });
         self.shared.execute_slow_effects().await?;
-        self.shared.env.spawn("quorum", self.shared.clone().run());
+        self.shared.env.spawn_urgent("quorum", self.shared.clone().run());
         if self.shared.options.is_reachable {
             self.shared.env.spawn("own-voter", self.clone().keep_own_voter());
         }

@@ -73,7 +73,7 @@ impl Shared {
             probes::vote_granted(&self.env, vote.epoch, vote.candidate.id);
         }
         let shared = self.clone();
-        self.env.spawn("quorum-request", async move {
+        self.env.spawn_urgent("quorum-request", async move {
             match (request, address) {
                 (Request::Fetch(fetch), None) => shared.with_replica(|replica, now| {
                     replica.raft.on_fetch_failed(fetch.id, now);

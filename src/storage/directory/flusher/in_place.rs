@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::{FLUSHING, Flushable, Phase, Shared, WRITE_BACK};
+use super::{DirectoryOffline, FLUSHING, Flushable, Phase, Shared, WRITE_BACK};
 use crate::directory::batch_sync::{SYNCED_TOGETHER_MIN, sync_batch};
 use crate::env::Env;
 use crate::env::disk::File;
@@ -22,11 +22,13 @@ pub(super) struct InPlaceQueue {
     tasks: usize,
     /// The logs that are in a `write_out`, and will be synced afterwards.
     writing_out: usize,
+    /// The tasks that flush the metadata log. They take no waiting log.
+    urgent_tasks: usize,
 }
 
 impl InPlaceQueue {
     pub fn is_idle(&self) -> bool {
-        self.tasks == 0 && self.writing_out == 0
+        self.tasks == 0 && self.writing_out == 0 && self.urgent_tasks == 0
     }
 }
 
@@ -47,6 +49,32 @@ impl Shared {
                 shared.work.notify_one();
             }
         });
+    }
+
+    /// `log` has the flag `QUEUED`.
+    pub(super) fn flush_urgently(
+        self: &Arc<Self>,
+        log: Arc<dyn Flushable>,
+    ) -> Result<(), Arc<DirectoryOffline>> {
+        let mut queue = self.queue();
+        if queue.phase == Phase::Ended {
+            return Err(self.why_ended());
+        }
+        queue.in_place.urgent_tasks += 1;
+        drop(queue);
+
+        let shared = self.clone();
+        self.env.spawn_urgent("flush", async move {
+            log.flush_flags().begin_flush();
+            shared.sync_logs(vec![log]).await;
+
+            let mut queue = shared.queue();
+            queue.in_place.urgent_tasks -= 1;
+            if queue.phase == Phase::Draining {
+                shared.work.notify_one();
+            }
+        });
+        Ok(())
     }
 
     fn sync_in_place(self: &Arc<Self>, log: Arc<dyn Flushable>) {
@@ -72,7 +100,7 @@ impl Shared {
         });
     }
 
-    async fn sync_logs(&self, logs: Vec<Arc<dyn Flushable>>) {
+    async fn sync_logs(self: &Arc<Self>, logs: Vec<Arc<dyn Flushable>>) {
         let mut batch = FlushBatch::default();
         let ends: Vec<_> = logs.iter().map(|log| log.begin_flush(&mut batch)).collect();
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::gathering::Flushed;
-use super::{FLUSHING, Flushable, QUEUED, Shared, WRITE_BACK};
+use super::{FLUSHING, Flushable, Shared, WRITE_BACK};
 use crate::directory::batch_sync::sync_batch;
 use crate::directory::journal::file::JournalFile;
 use crate::directory::journal::frame::{Append, FrameBuilder};
@@ -87,11 +87,8 @@ impl<'a> SmallFlushes<'a> {
 
         let mut logs = taken.drain(..);
         for log in logs.by_ref() {
-            // An append from now on requests another flush.
             let flags = log.flush_flags();
-            assert!(!flags.set(FLUSHING), "a log enters the queue after its flush");
-            let before = flags.clear(QUEUED);
-            assert!(before & QUEUED != 0, "a log is in the queue at most once");
+            flags.begin_flush();
 
             let is_admitted = |id| {
                 let queue = shared.queue();

@@ -470,9 +470,33 @@ async fn a_full_journal_sends_small_logs_in_place_until_it_is_recycled() {
 }
 
 #[tokio::test]
+async fn a_sync_begins_only_when_the_other_one_of_its_log_has_reported_its_failure() {
+    let (env, flusher) = fake(FOREVER);
+    let [log] = members(&env, ["a"]);
+    let (fail, failed) = tokio::sync::oneshot::channel();
+    let writeback = tokio::spawn({
+        let (flusher, log) = (flusher.clone(), log.clone());
+        let sync = async { Err(failed.await.unwrap()) };
+        async move { flusher.shared.sync_alone(&[log.flush_flags()], sync).await }
+    });
+    settle().await;
+
+    log.append(&flusher).unwrap();
+    settle().await;
+    fail.send(io::Error::other("the device is gone")).unwrap();
+    writeback.await.unwrap();
+    settle().await;
+
+    assert_eq!(synced(&env), [""; 0]);
+    let state = log.state.lock().unwrap();
+    assert_eq!((state.failed, state.durable_end), (1, Offset(0)));
+}
+
+#[tokio::test]
 async fn a_failed_sync_takes_the_directory_offline_for_good() {
     let (env, flusher) = fake(0);
-    let [covered, queued, timed, late] = members(&env, ["covered", "queued", "timed", "late"]);
+    let [covered, timed, late] = members(&env, ["covered", "timed", "late"]);
+    let [queued] = partitions(&env, ["queued"], Size::Large);
     env.disk().0.fails.store(true, Ordering::SeqCst);
     covered.append(&flusher).unwrap();
     settle().await;
