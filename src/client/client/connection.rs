@@ -10,7 +10,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 
 use super::any_request::{AnyRequest, AnyResponse};
 use super::login::Login;
@@ -35,6 +35,9 @@ use std::sync::Arc;
 /// A follower's response fits in one, and is neither zeroed nor moved.
 const READ_BYTES: usize = 16 << 20;
 
+/// A response of this size takes one system call, with its length. Larger ones pass the buffer by.
+const BUFFER_BYTES: usize = 4 << 10;
+
 /// Fetch responses of this size share one buffer. A new one would be fresh pages each time, because the allocator
 /// gives freed memory back at once.
 const REUSED_BYTES_MIN: usize = 64 << 10;
@@ -46,7 +49,7 @@ pub struct Connection<E: Env> {
     peer: SocketAddr,
     /// The peer was told which node is expected, and did not object.
     has_accepted_identity: bool,
-    reader: ReaderOf<E>,
+    reader: BufReader<ReaderOf<E>>,
     writer: WriterOf<E>,
     client_id: Text,
     frame_bytes_max: u32,
@@ -194,7 +197,7 @@ impl<E: Env> Connection<E> {
             env: env.clone(),
             peer,
             has_accepted_identity: false,
-            reader,
+            reader: BufReader::with_capacity(BUFFER_BYTES, reader),
             writer,
             client_id: Text::new(&options.client_id),
             frame_bytes_max: options.frame_bytes_max,
