@@ -40,12 +40,12 @@
 //! 2. On each follower `replication/replica_fetchers` has tasks for each leader and log directory.
 //!    Each fetches its partitions in one request; `replication/replica_fetchers/session` leaves out
 //!    those that did not change.
-//! 3. On the leader `api/fetch/read` passes the offset of the follower to `partition/replication`,
+//! 3. On the leader `api/fetch/read/limits` passes the follower's offset to `partition/replication`,
 //!    and `partition/leader` notes it: the follower holds every record before that offset. If the
 //!    logs differ, the response says where, and `partition/follower` truncates there.
-//! 4. The follower appends the records (`partition/replication`, `log/append`), and acknowledges
-//!    them with a fetch when they are synced. Under load it fetches the next ones during that sync,
-//!    and `partition/eviction` has the synced pages dropped.
+//! 4. The follower appends the records (`partition/replication`, `log/append`), and fetches the next
+//!    ones at once. When they are synced, `replication/replica_fetchers/syncing` acknowledges them to
+//!    `api/peer_call`, on the same connection. `partition/eviction` has the synced pages dropped.
 //! 5. `partition/replica` of the leader moves the high watermark, and the producer gets its
 //!    response.
 //! 6. A follower that falls behind, or has caught up, changes the in-sync set: `partition/isr`

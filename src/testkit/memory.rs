@@ -20,6 +20,7 @@ use crate::env::{Env, Task};
 
 pub mod clock;
 mod env;
+mod held_syncs;
 pub mod net;
 pub mod scheduler;
 #[cfg(test)]
@@ -64,6 +65,7 @@ struct State {
     are_calls_waiting: AtomicBool,
     /// Each removal of a large file takes this lock.
     removals: Arc<tokio::sync::RwLock<()>>,
+    syncs: Arc<tokio::sync::RwLock<()>>,
     reads: AtomicU64,
     bytes_read: AtomicU64,
     sleeping: Mutex<Option<SleepingCalls>>,
@@ -502,7 +504,7 @@ impl Contents {
     fn sync(&mut self) {
         let rewritten = std::mem::take(&mut self.rewritten);
         if !self.has_failed_sync {
-            self.durable = self.visible.clone();
+            self.durable.clone_from(&self.visible);
             return;
         }
 
@@ -774,6 +776,7 @@ impl File for MemoryFile {
     }
 
     async fn sync(&self) -> io::Result<()> {
+        self.disk.wait_while_syncs_are_held().await;
         self.disk.on_sync();
         let outcome = self.disk.on_call(Call::Sync);
         let contents = &mut *self.contents.lock().unwrap();

@@ -197,6 +197,7 @@ impl ResponseBuilder<'_> {
             high_watermark: served.high_watermark.0,
             epoch_start_offset: served.epoch_start.map_or(-1, |start| start.0),
             accepts_unsynced: self.is_follower && served.len > 0,
+            accepts_durable_ends: self.is_follower && served.len > 0,
             last_stable_offset: served.last_stable.0,
             log_start_offset: served.log_start.0,
             records: Some(served.downloaded.map_or_else(|| self.records(slice), Records::Bytes)),

@@ -3,18 +3,44 @@
 use bytes::Bytes;
 
 use crate::api::private_table::PrivateCall;
-use crate::api::{RequestContext, Stage};
+use crate::api::{RequestContext, Response, Stage};
 use crate::env::Env;
 use crate::env::clock::Clock;
-use crate::peers::peer_call::{PeerCall, PeerReply};
+use crate::partition::leader::FollowerAck;
+use crate::peers::peer_call::{DurableEnd, DurableEnds, PeerCall, PeerReply};
 use crate::protocol::error::ErrorCode;
 
 pub(super) fn handle(call: PrivateCall) -> Stage {
-    Stage::Submitted(Box::pin(async move { call.respond(serve(&call.ctx, &call.body).await) }))
+    match postcard::from_bytes(&call.body) {
+        Err(_) => Stage::Answered(call.respond(Err(ErrorCode::InvalidRequest))),
+        Ok(PeerCall::Durable(ends)) => {
+            acknowledge(&call.ctx, &ends);
+            Stage::Answered(Response::NoOp)
+        }
+        Ok(decoded) => {
+            Stage::Submitted(Box::pin(async move { call.respond(serve(&call.ctx, decoded).await) }))
+        }
+    }
 }
 
-async fn serve(ctx: &RequestContext, call: &[u8]) -> Result<Bytes, ErrorCode> {
-    let reply = match postcard::from_bytes(call).map_err(|_| ErrorCode::InvalidRequest)? {
+/// An end that does not fit is dropped: the next fetch has it again, and gets the error.
+fn acknowledge(ctx: &RequestContext, durable: &DurableEnds) {
+    let &DurableEnds { replica, broker_epoch, .. } = durable;
+    for &DurableEnd { partition, leader_epoch, end } in &durable.ends {
+        if let Some(partition) = ctx.broker.storage().partitions.get(partition) {
+            partition.on_follower_durable(&FollowerAck {
+                replica,
+                broker_epoch,
+                leader_epoch,
+                end,
+            });
+        }
+    }
+}
+
+async fn serve(ctx: &RequestContext, call: PeerCall) -> Result<Bytes, ErrorCode> {
+    let reply = match call {
+        PeerCall::Durable(_) => unreachable!("it gets no reply"),
         PeerCall::Producers(id, offset) => match ctx.broker.storage().partitions.get(id) {
             Some(partition) => partition
                 .producers_at(offset)

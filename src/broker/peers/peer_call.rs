@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::groups::lag::beginnings::Reader;
@@ -23,7 +24,7 @@ use crate::remote::deletion::Thinning;
 use crate::remote::point::{PartitionPoint, PointId};
 use crate::schema::content::{Resolved, SchemaKey};
 use crate::schema::rest;
-use crate::types::{Offset, TopicIdPartition};
+use crate::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicIdPartition};
 
 /// No request of Kafka begins so. The digit is the version of `PeerCall` and `PeerReply`.
 pub(crate) const PEER_MARK: &[u8] = b"\xff\xffbroker1";
@@ -48,6 +49,30 @@ pub(crate) enum PeerCall {
     Integrity(Vec<TopicIdPartition>),
     /// Retired with `Integrity`. Both keep their positions, which no later call may take.
     Scrub(Vec<TopicIdPartition>),
+    /// From a follower whose fetch waits. It gets no reply.
+    Durable(DurableEnds),
+}
+
+/// Acknowledges records that were not durable when the follower sent its last fetch.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct DurableEnds {
+    pub replica: NodeId,
+    pub broker_epoch: BrokerEpoch,
+    pub ends: Vec<DurableEnd>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct DurableEnd {
+    pub partition: TopicIdPartition,
+    pub leader_epoch: LeaderEpoch,
+    pub end: Offset,
+}
+
+impl PeerCall {
+    /// The data of its Envelope.
+    pub fn encode(&self) -> Bytes {
+        postcard::to_extend(self, PEER_MARK.to_vec()).expect("a vector takes all").into()
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -138,9 +163,7 @@ impl ClusterView {
         call: PeerCall,
         limit: Duration,
     ) -> Result<PeerReply, CallError> {
-        let request_data =
-            postcard::to_extend(&call, PEER_MARK.to_vec()).expect("a vector takes all").into();
-        let request = EnvelopeRequest { request_data, ..EnvelopeRequest::default() };
+        let request = EnvelopeRequest { request_data: call.encode(), ..EnvelopeRequest::default() };
         let (_, response) = self.peers.call_in_lane(peer, purpose, lane, &request, limit).await?;
         check_error_code(response.error_code)?;
         postcard::from_bytes(&response.response_data.unwrap_or_default())

@@ -1,9 +1,9 @@
 //! Copies partitions from their leaders on other brokers: `num.replica.fetchers` tasks for each leader and log
 //! directory, so that no disk waits for another.
 //!
-//! Each round fetches all partitions of one task and appends their records, which share one flush. The next round
-//! acknowledges them when they are durable. After a large response one more round runs during that sync, and says
-//! what is not durable yet. Replicas that are far behind have a task of their own (`fetcher_id`).
+//! Each round fetches all partitions of one task and appends their records, which share one flush.
+//! The next round runs during that sync, and `syncing` acknowledges the records when they are
+//! durable. Replicas that are behind have a task of their own (`fetcher_id`).
 //!
 //! A partition that neither the request nor the response has named is idle. It stays in the fetch session,
 //! and costs nothing until it changes here or the leader has news of it.
@@ -12,6 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::task::Context;
 use std::time::Duration;
 
 use ottla_base::{debug, info, warn};
@@ -19,8 +20,9 @@ use tokio::sync::Notify;
 
 use self::failures::FailedPartitions;
 use self::fetcher_id::{FetcherId, is_catching_up};
-use self::response::leader_offsets;
+use self::response::{leader_offsets, partitions_of, record_bytes};
 use self::session::FollowerSession;
+use self::syncing::{Acknowledgements, Ahead, Backlog, LogEnds, Round};
 use crate::client::CallError;
 use crate::client::pool::Peer;
 use crate::env::Env;
@@ -36,19 +38,20 @@ use crate::protocol::messages::fetch_request::{
     FetchPartition, FetchRequest, ReplicaState, Unsynced,
 };
 use crate::protocol::messages::fetch_response::FetchResponse;
-use crate::protocol::wire::{Records, Request};
+use crate::protocol::wire::Request;
 use crate::storage::Storage;
 use crate::storage::throttle::ReplicationThrottle;
 use crate::types::cold::ColdCollect;
 use crate::types::partition_map::PartitionMap;
 use crate::types::retry_warning::RetryWarning;
-use crate::types::{NodeId, Offset, TopicIdPartition};
+use crate::types::{NodeId, TopicIdPartition};
 
 mod apply;
 mod failures;
 mod fetcher_id;
 mod response;
 mod session;
+mod syncing;
 
 const LOG_TARGET: &str = "ottla::broker::replica_fetchers";
 
@@ -95,9 +98,6 @@ struct Fetchers {
     /// The one task that has the partition.
     assigned: PartitionMap<TopicIdPartition, Arc<Followed>>,
 }
-
-/// The log ends after a round whose sync may still be running.
-type Syncing = Vec<(Arc<Partition>, Offset)>;
 
 impl Followed {
     fn new(id: FetcherId) -> Followed {
@@ -235,18 +235,17 @@ impl ReplicaFetchers {
     }
 
     /// How long the leader may hold the next request.
-    fn wait_max_ms(&self, followed: &Followed, is_ahead: bool) -> i32 {
+    fn wait_max_ms(&self, followed: &Followed, ahead: Ahead) -> i32 {
         let configured = self.cluster.settings().config.replica_fetch_wait_max_ms;
         let has_busy_twin = || {
             let twin = followed.twin.get().and_then(Weak::upgrade);
             twin.is_some_and(|twin| !twin.partitions().all.is_empty())
         };
-        match is_ahead {
-            // The acknowledgement of the running sync needs the connection.
-            true => 0,
+        match ahead {
+            Ahead::OneRound => 0,
             // A partition that comes from there can be added only by the next request.
-            false if has_busy_twin() => configured.min(METADATA_BACKOFF.as_millis() as i32),
-            false => configured,
+            _ if has_busy_twin() => configured.min(METADATA_BACKOFF.as_millis() as i32),
+            Ahead::Never | Ahead::Freely => configured,
         }
     }
 
@@ -261,10 +260,10 @@ impl ReplicaFetchers {
     async fn fetch_from(self: &Arc<Self>, leader: NodeId, followed: &Followed) {
         let clock = self.cluster.env.clock().clone();
         let (mut session, mut warning) = (FollowerSession::default(), RetryWarning::default());
-        let mut syncing = Syncing::new();
+        let mut backlog = Backlog::default();
         loop {
             if followed.partitions().all.is_empty() {
-                syncing.clear();
+                backlog = Backlog::default();
                 session.reset();
                 warning.on_success();
                 self.cluster.peers.free_buffer(leader, PURPOSE, followed.id.connection());
@@ -276,7 +275,7 @@ impl ReplicaFetchers {
             let round = match self.cluster.address_of(leader) {
                 Some(address) => {
                     let round = self
-                        .fetch_round((leader, &address), (&mut session, &mut syncing), followed)
+                        .fetch_round((leader, &address), (&mut session, &mut backlog), followed)
                         .await;
                     round.map_err(|error| format!("{address}: {error}"))
                 }
@@ -349,7 +348,7 @@ impl ReplicaFetchers {
         leader: NodeId,
         session: &mut FollowerSession,
         followed: &Followed,
-        is_ahead: bool,
+        ahead: Ahead,
     ) -> (FetchRequest, Fetching) {
         let settings = self.cluster.settings();
         let (config, (session_id, session_epoch)) = (&settings.config, session.next_request());
@@ -358,7 +357,7 @@ impl ReplicaFetchers {
                 replica_id: self.cluster.node.0,
                 replica_epoch: self.cluster.epoch().0,
             },
-            max_wait_ms: self.wait_max_ms(followed, is_ahead),
+            max_wait_ms: self.wait_max_ms(followed, ahead),
             is_impaired: self.storage.is_impaired(&self.storage.directories[followed.id.directory]),
             min_bytes: config.replica_fetch_min_bytes,
             max_bytes: config.replica_fetch_response_max_bytes,
@@ -380,6 +379,8 @@ impl ReplicaFetchers {
             let waits =
                 must_wait && partition.is_throttled_on(self.cluster.node) && partition.is_behind();
             let waits = waits || followed.partitions().failed.is_delayed(id, now);
+            // What another task has appended is in no backlog here, so it is synced first.
+            let is_ahead = ahead != Ahead::Never && session.contains(id);
             let begun = if waits { None } else { self.begin_fetch(&partition, is_ahead) };
             let begun = begun.filter(|(fetch, _)| {
                 // The partition is about to move to another fetcher, which must not wait for the old leader.
@@ -449,7 +450,7 @@ impl ReplicaFetchers {
     async fn fetch_round(
         self: &Arc<Self>,
         (leader_id, leader): (NodeId, &Peer),
-        (session, syncing): (&mut FollowerSession, &mut Syncing),
+        (session, backlog): (&mut FollowerSession, &mut Backlog),
         followed: &Followed,
     ) -> Result<Option<Duration>, String> {
         if self.cluster.settings().config.object_store_url.is_some() {
@@ -457,23 +458,32 @@ impl ReplicaFetchers {
                 .await
                 .map_err(|error| error.to_string())?;
         }
+
         // Only the process that has the session is known to read `unsynced`. Another one refuses the request.
-        let earlier = std::mem::take(syncing);
-        let is_ahead = !earlier.is_empty() && !session.is_empty();
-        let (request, mut fetching) = self.begin_round(leader_id, session, followed, is_ahead);
+        let ahead = match session.is_empty() {
+            false if session.accepts_durable_ends => Ahead::Freely,
+            false if !backlog.is_empty() => Ahead::OneRound,
+            _ => Ahead::Never,
+        };
+        let (request, mut fetching) = self.begin_round(leader_id, session, followed, ahead);
         if session.is_empty() {
             session.reset();
             return Ok(Some(METADATA_BACKOFF));
         }
-        let error = match self.call_leader(leader, followed, &request).await {
+
+        let error = match self.send_fetch(leader, followed, &request, &fetching, ahead).await {
             Ok(response) if response.error_code == 0 => {
                 self.cluster.on_heard(leader_id);
+                session.accepts_durable_ends |=
+                    partitions_of(&response).any(|data| data.accepts_durable_ends);
                 session.on_response(response.session_id);
-                let goes_ahead =
-                    response.session_id != 0 && self.is_worth_fetching_ahead(&response);
+                let bytes = partitions_of(&response).map(record_bytes).sum();
+                let ahead = self.ahead_after(&response, session, bytes);
+
                 self.activate_answered(&response, session, followed, &mut fetching);
                 self.apply_response((leader, followed), session, response, &fetching).await;
-                *syncing = self.end_round(followed, &fetching, earlier, goes_ahead).await;
+                let round = Round { ends: self.sort_partitions(followed, &fetching), bytes, ahead };
+                self.end_round(&fetching, backlog, round).await;
                 return Ok(None);
             }
             Ok(response) => {
@@ -489,50 +499,73 @@ impl ReplicaFetchers {
         Err(error)
     }
 
-    /// A small response shows that the leader has little more. Another round would only add a sync.
-    fn is_worth_fetching_ahead(&self, response: &FetchResponse) -> bool {
-        let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
-        let bytes = partitions.filter(|it| it.accepts_unsynced).map(|it| match &it.records {
-            Some(Records::Bytes(bytes)) => bytes.len(),
-            _ => 0,
-        });
-        bytes.sum::<usize>() > self.cluster.settings().config.replica_fetch_max_bytes as usize / 2
+    async fn send_fetch(
+        &self,
+        leader: &Peer,
+        followed: &Followed,
+        request: &FetchRequest,
+        fetching: &Fetching,
+        ahead: Ahead,
+    ) -> Result<FetchResponse, CallError> {
+        let mut acks = Acknowledgements::new(self.cluster.node, self.cluster.epoch(), fetching);
+        let mut next_ack = |cx: &mut Context<'_>| acks.poll_next(cx);
+        let notices = (ahead == Ahead::Freely).then_some(&mut next_ack as _);
+
+        let lane = followed.id.connection();
+        let limit = self.fetch_limit();
+        self.cluster.peers.call_with_notices(leader, PURPOSE, lane, request, notices, limit).await
     }
 
-    /// Waits until the next round may begin: at most two are not durable. Returns what it begins ahead of.
-    async fn end_round(
-        self: &Arc<Self>,
-        followed: &Followed,
-        fetching: &Fetching,
-        earlier: Syncing,
-        goes_ahead: bool,
-    ) -> Syncing {
-        let mut syncing = Syncing::new();
+    /// How the fetcher may go on while it syncs the `bytes` of this response.
+    fn ahead_after(
+        &self,
+        response: &FetchResponse,
+        session: &FollowerSession,
+        bytes: usize,
+    ) -> Ahead {
+        if session.accepts_durable_ends {
+            return Ahead::Freely;
+        }
+
+        // A small response shows that the leader has little more. Another round would only delay
+        // the acknowledgement.
+        let is_large = bytes > self.cluster.settings().config.replica_fetch_max_bytes as usize / 2;
+        let accepts_unsynced = partitions_of(response).any(|data| data.accepts_unsynced);
+        match is_large && accepts_unsynced && response.session_id != 0 {
+            true => Ahead::OneRound,
+            false => Ahead::Never,
+        }
+    }
+
+    /// Hands the partitions over that belong to the twin now. Returns the unsynced ends of the others.
+    fn sort_partitions(self: &Arc<Self>, followed: &Followed, fetching: &Fetching) -> LogEnds {
+        let mut unsynced = LogEnds::new();
         for (partition, fetch) in fetching.values() {
             let (end, lag) = partition.follower_progress();
             let copied = end.0 - fetch.fetch_offset.0;
-            if copied > 0 {
-                syncing.push((partition.clone(), end));
-            }
             if is_catching_up(followed.id.catches_up, copied, lag) != followed.id.catches_up {
                 self.hand_to_twin(followed, partition);
+            } else if fetch.durable_end < end {
+                unsynced.push((partition.clone(), end));
             }
         }
-        for (partition, end) in &earlier {
-            partition.wait_until_acked_to(*end).await;
+        unsynced
+    }
+
+    /// Waits until the next round may begin.
+    async fn end_round(&self, fetching: &Fetching, backlog: &mut Backlog, round: Round) {
+        let bytes_max =
+            self.cluster.settings().config.replica_fetch_response_max_bytes as usize / 2;
+        let now = self.cluster.env.clock().now();
+        for (partition, end) in backlog.on_round(round, bytes_max, now) {
+            partition.wait_until_acked_to(end).await;
         }
-        if !goes_ahead {
-            syncing.clear();
-            for (partition, _) in fetching.values() {
-                partition.wait_until_acked().await;
-            }
-        }
+
         let replicas = fetching.values().map(|(partition, _)| partition);
         let deleted: Vec<_> = replicas.filter(|it| it.has_pending_log_start()).cloned().collect();
         if !deleted.is_empty() {
             self.storage.make_log_starts_durable(&deleted).await;
         }
-        syncing
     }
 
     async fn call_leader<R: Request>(

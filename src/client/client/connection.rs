@@ -2,15 +2,16 @@
 //! requests.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::io;
 use std::marker::PhantomData;
 use std::net::SocketAddr;
-use std::pin::pin;
-use std::task::{Context, Poll, Waker};
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use tokio::io::{AsyncBufRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 
 use super::any_request::{AnyRequest, AnyResponse};
 use super::login::Login;
@@ -25,6 +26,7 @@ use crate::protocol::error::ErrorCode;
 use crate::protocol::frame::{correlation_id, decode_response};
 use crate::protocol::messages::api_versions_request::ApiVersionsRequest;
 use crate::protocol::messages::api_versions_response::ApiVersionsResponse;
+use crate::protocol::messages::envelope_request::EnvelopeRequest;
 use crate::protocol::wire::{Request, Text};
 use crate::types::Instant;
 use crate::types::NodeId;
@@ -43,6 +45,14 @@ const BUFFER_BYTES: usize = 4 << 10;
 const REUSED_BYTES_MIN: usize = 64 << 10;
 /// That buffer is freed by the first response that comes this long after its last use.
 const REUSED_IDLE_MAX: Duration = Duration::from_secs(1);
+
+/// A notice has no response, so it uses up no id.
+const NOTICE_CORRELATION_ID: i32 = -1;
+
+/// Yields the data of Envelopes that the peer does not respond to. They are sent while a request
+/// waits for its response.
+#[doc(hidden)]
+pub type Notices<'a> = &'a mut (dyn FnMut(&mut Context<'_>) -> Poll<Bytes> + Send);
 
 pub struct Connection<E: Env> {
     env: E,
@@ -371,7 +381,7 @@ impl<E: Env> Connection<E> {
         Box::pin(async move {
             let clock = self.env.clock().clone();
             let timed_out = CallError::TimedOut { api: request.api(), limit };
-            clock.timeout(limit, self.exchange(request)).await.unwrap_or(Err(timed_out))
+            clock.timeout(limit, self.exchange(request, None)).await.unwrap_or(Err(timed_out))
         })
     }
 
@@ -379,6 +389,7 @@ impl<E: Env> Connection<E> {
     pub(super) async fn exchange(
         &mut self,
         request: &dyn AnyRequest,
+        notices: Option<Notices<'_>>,
     ) -> Result<AnyResponse, CallError> {
         let older = older_brokers::downgrade(request, self.version(request.api())?);
         let sent = match &older {
@@ -387,12 +398,45 @@ impl<E: Env> Connection<E> {
         };
         let sent = sent.await?;
 
+        let mut unsent = Bytes::new();
+        if let Some(notices) = notices {
+            poll_fn(|cx| self.poll_response_sending(notices, &mut unsent, cx)).await?;
+        }
         let frame = self.receive_frame(sent.correlation_id, request.api()).await?;
+        // The peer reads nothing while it writes a response, so the rest of a notice had to wait.
+        self.writer.write_all(&unsent).await?;
+
         let mut response = request.decode_response(frame, sent.version)?;
         if let Some(older) = older {
             older_brokers::upgrade(&*older, &mut response);
         }
         Ok(response)
+    }
+
+    /// Sends notices until the response begins. `unsent` is the rest of the last one.
+    fn poll_response_sending(
+        &mut self,
+        notices: Notices<'_>,
+        unsent: &mut Bytes,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), CallError>> {
+        while Pin::new(&mut self.reader).poll_fill_buf(cx)?.is_pending() {
+            if unsent.is_empty() {
+                ready!(Pin::new(&mut self.writer).poll_flush(cx))?;
+
+                let request_data = ready!(notices(cx));
+                let notice = EnvelopeRequest { request_data, ..EnvelopeRequest::default() };
+                let client_id = Some(self.client_id.clone());
+                *unsent = notice.to_frame(0, NOTICE_CORRELATION_ID, client_id)?;
+                self.sent_bytes += unsent.len() as u64;
+            }
+
+            match ready!(Pin::new(&mut self.writer).poll_write(cx, unsent))? {
+                0 => return Poll::Ready(Err(io::Error::from(io::ErrorKind::WriteZero).into())),
+                written => unsent.advance(written),
+            }
+        }
+        Poll::Ready(Ok(()))
     }
 
     pub(super) fn free_buffer(&mut self) {

@@ -18,7 +18,7 @@ use std::{fmt, io};
 use tokio::sync::Notify;
 
 use super::any_request::{AnyRequest, AnyResponse};
-use super::connection::{Connection, Identity};
+use super::connection::{Connection, Identity, Notices};
 use super::security::ClientSecurity;
 use super::{CallError, ClientOptions};
 use crate::env::Env;
@@ -201,6 +201,21 @@ impl<E: Env> ConnectionPool<E> {
         Ok((response.header.clone(), response.into_body::<R>()))
     }
 
+    /// As `call_in_lane`, and sends `notices` on the same connection until the response begins.
+    #[doc(hidden)]
+    pub async fn call_with_notices<R: Request>(
+        &self,
+        to: &Peer,
+        purpose: &'static str,
+        lane: u32,
+        request: &R,
+        notices: Option<Notices<'_>>,
+        limit: Duration,
+    ) -> Result<R::Response, CallError> {
+        let response = Box::pin(self.exchange(to, purpose, lane, request, notices, limit)).await?;
+        Ok(response.into_body::<R>())
+    }
+
     #[doc(hidden)]
     pub fn call_any<'a>(
         &'a self,
@@ -210,7 +225,7 @@ impl<E: Env> ConnectionPool<E> {
         request: &'a dyn AnyRequest,
         limit: Duration,
     ) -> Boxed<'a, Result<AnyResponse, CallError>> {
-        Box::pin(self.exchange(to, purpose, lane, request, limit))
+        Box::pin(self.exchange(to, purpose, lane, request, None, limit))
     }
 
     async fn exchange(
@@ -219,6 +234,7 @@ impl<E: Env> ConnectionPool<E> {
         purpose: &'static str,
         lane: u32,
         request: &dyn AnyRequest,
+        notices: Option<Notices<'_>>,
         limit: Duration,
     ) -> Result<AnyResponse, CallError> {
         let clock = self.shared.env.clock();
@@ -239,7 +255,7 @@ impl<E: Env> ConnectionPool<E> {
                 pooled.connection.assume_served(request.api(), 0);
             }
             self.traffic().requests.add(1);
-            let answer = pooled.connection.exchange(request).await?;
+            let answer = pooled.connection.exchange(request, notices).await?;
             self.traffic().on_response(pooled.connection.take_traffic());
             *place = Some(pooled);
             Ok(answer)

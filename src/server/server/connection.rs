@@ -1,7 +1,8 @@
 //! One connection: reads requests, and writes responses in the order of the requests.
 //!
 //! One task does everything. A request starts when its frame is complete and its class (`api/table`) allows
-//! it to run together with those in flight. Produce requests may, so that they share one flush. Any other
+//! it to run together with those in flight. Produce requests may, so that they share one flush, and a
+//! follower's acknowledgement may pass its waiting fetch. Any other
 //! request waits for the earlier responses, as if the connection were muted. The task waits only for the
 //! oldest response, and sends all that are ready in one vectored write.
 
@@ -360,7 +361,8 @@ impl Connection {
             };
             // A frame behind a long poll takes no memory yet: a suspended fetch may need it.
             let IncomingFrame { size, class, .. } = incoming;
-            if incoming.is_whole() && !self.may_begin(class) {
+            let passes_fetch = self.may_pass_fetch(incoming);
+            if incoming.is_whole() && !passes_fetch && !self.may_begin(class) {
                 return Ok(WaitsFor::Others(class));
             }
             self.recognize_broker();
@@ -406,8 +408,17 @@ impl Connection {
             let permit = self.permit.take().expect("taken when the frame was whole");
             let permit = RequestPermit::new(&self.memory, incoming, permit);
             let stage = self.start(api, frame, incoming, &permit);
-            self.in_flight.push_back(InFlight { stage, class, begun, permit });
+            // Behind the fetch, an acknowledgement would keep the next one out.
+            if !(passes_fetch && matches!(stage, Stage::Answered(Response::NoOp))) {
+                self.in_flight.push_back(InFlight { stage, class, begun, permit });
+            }
         }
+    }
+
+    /// Whether the frame may be the acknowledgement of a follower whose fetch waits here.
+    fn may_pass_fetch(&self, incoming: IncomingFrame) -> bool {
+        let is_fetch = |request: &InFlight| request.begun.0 == ApiKey::Fetch.code();
+        incoming.is_envelope && self.is_broker && self.in_flight.back().is_some_and(is_fetch)
     }
 
     /// Moves the connection of another broker to the memory of brokers. Anybody can send a node's

@@ -23,6 +23,7 @@ pub struct IncomingFrame {
     previous_size: usize,
     pub class: Class,
     pub is_fetch: bool,
+    pub is_envelope: bool,
 }
 
 impl IncomingFrame {
@@ -51,7 +52,9 @@ impl IncomingFrame {
         }
         let (size, arrived) = (size as usize, buffer.len() - 4);
         let is_fetch = i16::from_be_bytes(key) == ApiKey::Fetch.code();
-        Ok(Some(IncomingFrame { size, arrived: arrived.min(size), previous_size, class, is_fetch }))
+        let is_envelope = i16::from_be_bytes(key) == ApiKey::Envelope.code();
+        let arrived = arrived.min(size);
+        Ok(Some(IncomingFrame { size, arrived, previous_size, class, is_fetch, is_envelope }))
     }
 
     pub fn is_whole(&self) -> bool {

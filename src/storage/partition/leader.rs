@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::metadata::topic::PartitionRegistration;
 use crate::partition::isr::Isr;
-use crate::types::{BrokerEpoch, Instant, NodeId, Offset};
+use crate::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset};
 
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 pub struct Leader {
@@ -44,6 +44,8 @@ struct Fetched {
     at: Instant,
     end: Offset,
     durable_end: Offset,
+    /// The last acknowledgement between two fetches. It may have overtaken the fetch up to there.
+    announced_end: Offset,
     log_start: Offset,
     /// The end of the leader's log at that time.
     leader_end: Offset,
@@ -59,6 +61,16 @@ pub struct FollowerState {
     /// Everything below is as durable as the follower is set to make it. At most `fetch_offset`.
     pub durable_end: Offset,
     pub log_start: Offset,
+}
+
+/// The follower has synced its log up to `end` since it sent its last fetch.
+#[derive(Clone, Copy, Debug)]
+#[doc(hidden)]
+pub struct FollowerAck {
+    pub replica: NodeId,
+    pub broker_epoch: BrokerEpoch,
+    pub leader_epoch: LeaderEpoch,
+    pub end: Offset,
 }
 
 impl Leader {
@@ -248,6 +260,18 @@ impl Leader {
         }
     }
 
+    /// An acknowledgement counts only as far as a fetch of the same process has shown its log to
+    /// agree with ours.
+    pub(super) fn on_durable(&mut self, ack: &FollowerAck) {
+        let &FollowerAck { replica, broker_epoch, end, .. } = ack;
+        let known = self.followers.iter_mut().find(|follower| follower.id == replica);
+        let same_process = known.filter(|follower| follower.fetched_epoch == Some(broker_epoch));
+        if let Some(fetched) = same_process.and_then(|follower| follower.fetched.as_mut()) {
+            fetched.announced_end = end;
+            fetched.durable_end = fetched.durable_end.max(end.min(fetched.end));
+        }
+    }
+
     /// Whether the replica may be proposed as a member: it has all records that may be committed, including
     /// those that an earlier leader has committed without the knowledge of this one.
     pub fn may_join(&self, id: NodeId, high_watermark: Offset) -> bool {
@@ -310,18 +334,27 @@ impl FollowerProgress {
     fn on_fetch(&mut self, fetch: &FollowerState, leader_end: Offset, now: Instant) {
         assert!(fetch.durable_end <= fetch.fetch_offset, "nothing unwritten is durable");
         // The follower has all records now, or had all records at its last fetch. Under load it is never
-        // durable up to there, but it stops fetching when two rounds are not.
+        // durable up to there, but it stops fetching when its sync takes long.
         let caught_up_at = match self.fetched {
             _ if fetch.fetch_offset >= leader_end => Some(now),
             Some(last) if fetch.fetch_offset >= last.leader_end => Some(last.at),
             _ => None,
         };
         self.caught_up_at = self.caught_up_at.max(caught_up_at);
+
+        // An acknowledgement may have overtaken this fetch. It never counts for a later one, nor
+        // for a follower that has lost records since.
+        let is_same_process = self.fetched_epoch == fetch.broker_epoch;
+        let last = self.fetched.filter(|last| is_same_process && last.end <= fetch.fetch_offset);
+        let announced_end =
+            last.map_or(Offset(0), |last| last.announced_end.min(fetch.fetch_offset));
+
         self.fetched_epoch = fetch.broker_epoch;
         self.fetched = Some(Fetched {
             at: now,
             end: fetch.fetch_offset,
-            durable_end: fetch.durable_end,
+            durable_end: fetch.durable_end.max(announced_end),
+            announced_end: Offset(0),
             log_start: fetch.log_start,
             leader_end,
         });

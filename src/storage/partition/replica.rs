@@ -21,7 +21,7 @@ use crate::log::epochs::LeaderEpochs;
 use crate::metadata::topic::PartitionRegistration;
 use crate::partition::follower::{Follower, ReplicaFetch, ReplicaFetchResult};
 use crate::partition::isr::IsrChange;
-use crate::partition::leader::{FollowerState, Leader};
+use crate::partition::leader::{FollowerAck, FollowerState, Leader};
 use crate::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset};
 
 pub mod confirmation;
@@ -515,6 +515,16 @@ impl Replica {
             effects.push(Effect::AlterPartition);
         }
         self.advance_and_wake(effects);
+    }
+
+    /// Handles an acknowledgement that comes between two fetches.
+    pub(super) fn on_follower_durable(&mut self, ack: &FollowerAck, effects: &mut Vec<Effect>) {
+        if let Role::Leader(leader) = &mut self.role
+            && ack.leader_epoch == self.leader_epoch
+        {
+            leader.on_durable(ack);
+            self.advance_and_wake(effects);
+        }
     }
 
     /// To be called every half `replica.lag.time.max.ms`. Proposes to remove members that have fallen

@@ -17,7 +17,7 @@ use crate::log::read::OffsetOutOfRange;
 use crate::log::truncate::{TruncateError, Truncation};
 use crate::partition::fetch::{FetchError, FetchParams};
 use crate::partition::follower::{ReplicaFetch, ReplicaFetchResult};
-use crate::partition::leader::FollowerState;
+use crate::partition::leader::{FollowerAck, FollowerState};
 use crate::partition::replica::confirmation::{FollowerLog, LastStop, LogTip};
 use crate::partition::replica::{Effect, IsrProposal, IsrProposalResult};
 use crate::partition::waiters::WaiterId;
@@ -105,6 +105,15 @@ impl Partition {
             replica.on_follower_fetch(&fetched, lag_max, now, effects);
         });
         Ok(())
+    }
+
+    /// Handles an acknowledgement that comes between two fetches.
+    #[doc(hidden)]
+    pub fn on_follower_durable(self: &Arc<Self>, ack: &FollowerAck) {
+        let mut state = self.lock();
+        if state.unavailable.is_none() {
+            self.apply(&mut state, |replica, effects| replica.on_follower_durable(ack, effects));
+        }
     }
 
     fn on_follower_log(self: &Arc<Self>, state: &mut State, follower: &FollowerLog, now: Instant) {
@@ -254,6 +263,29 @@ impl Partition {
         let (start, epochs) = (state.log.start(), state.log.epochs());
         let fetch = state.replica.begin_fetch_with(is_ahead, start, epochs, now)?;
         Some((fetch, state.replica.high_watermark()))
+    }
+
+    /// For a `fetch` that was sent during a sync: ready when more of its records are durable than
+    /// `acked_end`. `None` if that will not happen, as after a change of the leader.
+    #[doc(hidden)]
+    pub fn poll_durable_beyond(
+        &self,
+        fetch: &ReplicaFetch,
+        acked_end: Offset,
+        waiter: &mut WaiterId,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Offset>> {
+        let mut state = self.lock();
+        if state.unavailable.is_some() || state.replica.check_epoch(fetch.leader_epoch).is_err() {
+            return Poll::Ready(None);
+        }
+
+        let durable_end = state.replica.acked_end().min(fetch.fetch_offset);
+        if durable_end > acked_end {
+            return Poll::Ready(Some(durable_end));
+        }
+        state.waiters.register(waiter, cx.waker());
+        Poll::Pending
     }
 
     /// Handles the response of the leader, and appends its records. Returns the truncation that is

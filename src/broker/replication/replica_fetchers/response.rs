@@ -8,7 +8,7 @@ use crate::log::append::AppendError;
 use crate::log::epochs::EpochEndOffset;
 use crate::partition::follower::{ReplicaFetch, ReplicaFetchResult};
 use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::fetch_response::PartitionData;
+use crate::protocol::messages::fetch_response::{FetchResponse, PartitionData};
 use crate::protocol::records::batch::{Batch, BatchError};
 use crate::protocol::wire::Records;
 use crate::types::{LeaderEpoch, Offset};
@@ -141,6 +141,17 @@ pub(super) fn read_response(
         is_empty: batches.is_empty(),
     };
     Ok((result, batches))
+}
+
+pub(super) fn partitions_of(response: &FetchResponse) -> impl Iterator<Item = &PartitionData> {
+    response.responses.iter().flat_map(|topic| &topic.partitions)
+}
+
+pub(super) fn record_bytes(data: &PartitionData) -> usize {
+    match &data.records {
+        Some(Records::Bytes(bytes)) => bytes.len(),
+        _ => 0,
+    }
 }
 
 #[cfg(test)]

@@ -22,6 +22,8 @@ pub struct FollowerSession {
     remembered: PartitionMap<TopicIdPartition, SessionPartition>,
     /// Those whose last request has not acknowledged all records before its offset.
     unsynced: BTreeSet<TopicIdPartition>,
+    /// The process that has this session takes acknowledgements while a request waits.
+    pub accepts_durable_ends: bool,
 }
 
 #[derive(Debug)]
@@ -46,6 +48,10 @@ impl FollowerSession {
 
     pub fn is_empty(&self) -> bool {
         self.remembered.is_empty()
+    }
+
+    pub fn contains(&self, id: TopicIdPartition) -> bool {
+        self.remembered.get(&id).is_some()
     }
 
     /// Whether the leader fetches the partition with these parameters.
@@ -107,6 +113,7 @@ impl FollowerSession {
         self.epoch = 0;
         self.remembered = PartitionMap::new();
         self.unsynced.clear();
+        self.accepts_durable_ends = false;
     }
 }
 

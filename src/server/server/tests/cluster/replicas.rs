@@ -227,6 +227,46 @@ fn replicas_stay_in_sync_while_the_number_of_fetchers_changes() {
     });
 }
 
+#[test]
+fn a_follower_fetches_while_it_syncs_and_acknowledges_as_soon_as_that_has_ended() {
+    run(async {
+        let cluster = Cluster::start().await;
+        let topic = cluster.create_on("busy", &[1, 2]).await;
+        let mut first = Appender::new(&cluster).await;
+        let mut second = Appender::new(&cluster).await;
+        first.write(&topic, 1).await;
+        second.write(&topic, 1).await;
+        // A new leader answers its followers early for a while.
+        sleep(Duration::from_secs(3)).await;
+
+        let disk_of = |id: usize| &cluster.nodes[id - 1].as_ref().unwrap().disk;
+        let segment = Path::new("/disk/data/busy-0/00000000000000000000.log");
+        let held = disk_of(2).hold_syncs().await;
+        let began = now();
+        let hold_time = Duration::from_millis(100);
+
+        let write = async |writer: &mut Appender, after: Duration| {
+            sleep(after).await;
+            writer.write(&topic, 1).await;
+            now().since(began)
+        };
+        let release = async {
+            sleep(hold_time).await;
+            assert!(disk_of(2).contents(segment) == disk_of(1).contents(segment));
+            drop(held);
+        };
+        let (one, other, ()) = tokio::join!(
+            write(&mut first, Duration::ZERO),
+            write(&mut second, hold_time / 2),
+            release
+        );
+
+        for took in [one, other] {
+            assert!((hold_time..hold_time * 5 / 4).contains(&took), "{took:?}");
+        }
+    });
+}
+
 /// What `kafka-reassign-partitions --throttle` sets, and `--verify` removes.
 #[test]
 fn a_throttled_replica_catches_up_slowly_and_the_others_stay_in_sync() {
