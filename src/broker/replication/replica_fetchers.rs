@@ -19,7 +19,7 @@ use ottla_base::{debug, info, warn};
 use tokio::sync::Notify;
 
 use self::failures::FailedPartitions;
-use self::fetcher_id::{FetcherId, is_catching_up};
+use self::fetcher_id::FetcherId;
 use self::response::{leader_offsets, partitions_of, record_bytes};
 use self::session::FollowerSession;
 use self::syncing::{Acknowledgements, Ahead, Backlog, LogEnds, Round};
@@ -542,8 +542,8 @@ impl ReplicaFetchers {
         let mut unsynced = LogEnds::new();
         for (partition, fetch) in fetching.values() {
             let (end, lag) = partition.follower_progress();
-            let copied = end.0 - fetch.fetch_offset.0;
-            if is_catching_up(followed.id.catches_up, copied, lag) != followed.id.catches_up {
+            let is_behind = lag > 0;
+            if is_behind != followed.id.catches_up {
                 self.hand_to_twin(followed, partition);
             } else if fetch.durable_end < end {
                 unsynced.push((partition.clone(), end));

@@ -2,10 +2,6 @@
 
 use crate::types::{NodeId, TopicIdPartition};
 
-/// A replica is catching up from so many rounds behind the high watermark, until it is within so many.
-const FAR_ROUNDS: i64 = 16;
-const NEAR_ROUNDS: i64 = 2;
-
 /// A task that copies partitions. Each has its own connection and fetch session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct FetcherId {
@@ -13,7 +9,8 @@ pub(super) struct FetcherId {
     /// The index of the log directory on this broker.
     pub directory: usize,
     pub lane: u8,
-    /// Its replicas are far behind: their reads are large and cold, and no producer waits for them.
+    /// Its replicas lack committed records. So they are not in the ISR, and no producer waits for
+    /// them, while their reads may be large and cold.
     pub catches_up: bool,
 }
 
@@ -43,14 +40,6 @@ impl FetcherId {
     }
 }
 
-/// After a round that has `copied` so many offsets, and leaves the replica `lag` behind the high watermark.
-pub(super) fn is_catching_up(was: bool, copied: i64, lag: i64) -> bool {
-    match was {
-        true => lag > NEAR_ROUNDS * copied.max(0),
-        false => copied > 0 && lag > FAR_ROUNDS * copied,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -65,22 +54,6 @@ mod tests {
             let lanes: BTreeSet<i32> =
                 led.map(|id| FetcherId::of(NodeId(1), 0, id, count).lane.into()).collect();
             assert_eq!(lanes, (0..count).collect());
-        }
-    }
-
-    #[test]
-    fn a_replica_changes_its_task_only_when_it_is_far_behind_or_near() {
-        for (copied, lag, stays_live, stays_apart) in [
-            (10, 1000, false, true),
-            (10, 100, true, true),
-            (10, 20, true, false),
-            (0, 50, true, true),
-            (0, 0, true, false),
-        ] {
-            assert_eq!(
-                (!is_catching_up(false, copied, lag), is_catching_up(true, copied, lag)),
-                (stays_live, stays_apart)
-            );
         }
     }
 }
