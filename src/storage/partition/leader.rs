@@ -116,7 +116,7 @@ impl Leader {
                         is_kept_out: false,
                     }
                 });
-                follower.active_epoch = active(id);
+                follower.set_active_epoch(active(id), &self.isr);
                 follower
             })
             .collect();
@@ -125,7 +125,7 @@ impl Leader {
     /// Brokers were registered, fenced or unfenced.
     pub fn on_brokers(&mut self, active: impl Fn(NodeId) -> Option<BrokerEpoch>) {
         for follower in &mut self.followers {
-            follower.active_epoch = active(follower.id);
+            follower.set_active_epoch(active(follower.id), &self.isr);
         }
     }
 
@@ -331,6 +331,18 @@ impl Leader {
 }
 
 impl FollowerProgress {
+    /// A broker that comes back must catch up again before the high watermark waits for it.
+    /// Otherwise producers would stand still while it copies all that it has missed.
+    fn set_active_epoch(&mut self, epoch: Option<BrokerEpoch>, isr: &Isr) {
+        let is_back = epoch.is_some() && epoch != self.active_epoch;
+        if is_back && !isr.may_contain(self.id) {
+            self.fetched = None;
+            self.caught_up_at = None;
+            self.is_caught_up = false;
+        }
+        self.active_epoch = epoch;
+    }
+
     fn on_fetch(&mut self, fetch: &FollowerState, leader_end: Offset, now: Instant) {
         assert!(fetch.durable_end <= fetch.fetch_offset, "nothing unwritten is durable");
         // The follower has all records now, or had all records at its last fetch. Under load it is never

@@ -1,7 +1,7 @@
 use super::*;
 use crate::log::epochs::EpochEndOffset;
 use crate::partition::follower::ReplicaFetchResult;
-use crate::partition::leader::FollowerState;
+use crate::partition::leader::{FollowerAck, FollowerState};
 
 mod cluster;
 mod restarts;
@@ -207,6 +207,91 @@ fn a_fenced_or_restarted_broker_does_not_join() {
     assert_eq!(stale, Err(LeadershipError::StaleBroker(THIRD)));
     let unknown = replica.check_follower(NodeId(9), None, LeaderEpoch(1));
     assert_eq!(unknown, Err(LeadershipError::UnknownReplica(NodeId(9))));
+}
+
+#[test]
+fn the_high_watermark_does_not_wait_for_a_broker_that_comes_back_behind() {
+    let mut replica = leader_of(&[LOCAL, OTHER], &config(1, 1));
+    let alone = PartitionRegistration { partition_epoch: 2, ..registration(LOCAL, 1, &[LOCAL]) };
+    fetch(&mut replica, OTHER, 0, at(1));
+    effects(|out| replica.on_registration(&alone, |_| None, at(2), out));
+    append(&mut replica, 100);
+    sync(&mut replica, 100);
+
+    effects(|out| replica.on_brokers(all_active, out));
+    fetch(&mut replica, OTHER, 0, at(10));
+    append(&mut replica, 101);
+    sync(&mut replica, 101);
+    assert_eq!(replica.high_watermark(), Offset(101));
+
+    // Once it has all that was there at its last fetch, it gets its chance to join.
+    fetch(&mut replica, OTHER, 100, at(11));
+    append(&mut replica, 102);
+    sync(&mut replica, 102);
+    assert_eq!(replica.high_watermark(), Offset(101));
+}
+
+/// A leader with ten records, and one other member.
+fn waiting_for_other() -> Replica {
+    let mut replica = leader_of(&[LOCAL, OTHER], &config(1, 1));
+    append(&mut replica, 10);
+    sync(&mut replica, 10);
+    replica
+}
+
+fn fetch_ahead(replica: &mut Replica, offset: i64, durable_end: i64) {
+    let state = FollowerState {
+        replica: OTHER,
+        broker_epoch: Some(BrokerEpoch(7)),
+        fetch_offset: Offset(offset),
+        durable_end: Offset(durable_end),
+        log_start: Offset(0),
+    };
+    effects(|out| replica.on_follower_fetch(&state, LAG_MAX, at(1), out));
+}
+
+const ACK: FollowerAck = FollowerAck {
+    replica: OTHER,
+    broker_epoch: BrokerEpoch(7),
+    leader_epoch: LeaderEpoch(1),
+    end: Offset(10),
+};
+
+#[test]
+fn an_acknowledgement_between_fetches_counts_only_from_this_process_in_this_epoch() {
+    let mut replica = waiting_for_other();
+    fetch_ahead(&mut replica, 10, 2);
+
+    let of_earlier_process = FollowerAck { broker_epoch: BrokerEpoch(6), ..ACK };
+    let of_earlier_leader = FollowerAck { leader_epoch: LeaderEpoch(0), ..ACK };
+    for stale in [of_earlier_process, of_earlier_leader] {
+        assert_eq!(effects(|out| replica.on_follower_durable(&stale, out)), []);
+    }
+
+    let committed = [Effect::HighWatermark(Offset(10)), Effect::Wake];
+    assert_eq!(effects(|out| replica.on_follower_durable(&ACK, out)), committed);
+}
+
+#[test]
+fn an_acknowledgement_that_overtakes_its_fetch_counts_when_that_has_come() {
+    let mut replica = waiting_for_other();
+    fetch_ahead(&mut replica, 4, 2);
+    effects(|out| replica.on_follower_durable(&ACK, out));
+    assert_eq!(replica.high_watermark(), Offset(4));
+
+    fetch_ahead(&mut replica, 10, 2);
+    assert_eq!(replica.high_watermark(), Offset(10));
+}
+
+#[test]
+fn an_acknowledgement_does_not_count_for_records_that_were_lost_and_copied_again() {
+    let mut replica = waiting_for_other();
+    fetch_ahead(&mut replica, 4, 2);
+    effects(|out| replica.on_follower_durable(&ACK, out));
+
+    fetch_ahead(&mut replica, 0, 0);
+    fetch_ahead(&mut replica, 10, 0);
+    assert_eq!(replica.high_watermark(), Offset(4));
 }
 
 #[test]
