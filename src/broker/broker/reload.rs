@@ -64,9 +64,8 @@ pub(super) fn apply_broker_config(broker: &Broker, delta: &MetadataDelta, image:
     let config = BrokerConfig::resolve(&layers).expect("only valid values are in force");
     let quotas = ReplicationQuotas::resolve(&layers).expect("only valid values are in force");
 
-    let count = config.num_replica_fetchers;
     let old = broker.cluster.settings.swap(Arc::new(Settings { layers, config, quotas }));
-    if old.config.num_replica_fetchers != count {
+    if broker.fetchers.count(&old) != broker.fetchers.count(&broker.settings()) {
         for hosted in broker.storage.partitions.all() {
             broker.fetchers.update_fetcher(&hosted.partition);
         }

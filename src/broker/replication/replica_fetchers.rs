@@ -19,12 +19,13 @@ use ottla_base::{debug, info, warn};
 use tokio::sync::Notify;
 
 use self::failures::FailedPartitions;
-use self::fetcher_id::FetcherId;
+use self::fetcher_id::{FetcherId, fetchers_by_default};
 use self::response::{leader_offsets, partitions_of, record_bytes};
 use self::session::FollowerSession;
 use self::syncing::{Acknowledgements, Ahead, Backlog, LogEnds, Round};
 use crate::client::CallError;
 use crate::client::pool::Peer;
+use crate::config::settings::Settings;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::nonblocking::{NodeGuard, NodeMutex};
@@ -99,6 +100,14 @@ struct Fetchers {
     assigned: PartitionMap<TopicIdPartition, Arc<Followed>>,
 }
 
+fn is_count_set(settings: &Settings) -> bool {
+    const OPTION: &str = "num.replica.fetchers";
+    let layers = &settings.layers;
+    layers.startup(OPTION).is_some()
+        || layers.cluster().contains_key(OPTION)
+        || layers.broker().contains_key(OPTION)
+}
+
 impl Followed {
     fn new(id: FetcherId) -> Followed {
         let partitions = Mutex::new(FollowedPartitions {
@@ -154,12 +163,26 @@ impl ReplicaFetchers {
             .iter()
             .position(|it| std::ptr::eq(it.condition(), partition.disk()));
         let directory = directory.expect("the directory is one of the broker's");
-        let count = self.cluster.settings().config.num_replica_fetchers;
+        let count = self.count(&self.cluster.settings());
         self.assign(
             &mut self.fetchers(),
             partition,
             leader.map(|leader| FetcherId::of(leader, directory, id, count)),
         );
+    }
+
+    /// The tasks for each leader and log directory.
+    pub(crate) fn count(&self, settings: &Settings) -> i32 {
+        match is_count_set(settings) {
+            true => settings.config.num_replica_fetchers,
+            false => fetchers_by_default(self.cluster.env.cores()),
+        }
+    }
+
+    /// The tasks that the user has not asked for share the memory of one.
+    fn response_bytes_max(&self, settings: &Settings) -> i32 {
+        let sharing = if is_count_set(settings) { 1 } else { self.count(settings) };
+        settings.config.replica_fetch_response_max_bytes / sharing
     }
 
     fn fetchers(&self) -> NodeGuard<'_, Fetchers> {
@@ -360,7 +383,7 @@ impl ReplicaFetchers {
             max_wait_ms: self.wait_max_ms(followed, ahead),
             is_impaired: self.storage.is_impaired(&self.storage.directories[followed.id.directory]),
             min_bytes: config.replica_fetch_min_bytes,
-            max_bytes: config.replica_fetch_response_max_bytes,
+            max_bytes: self.response_bytes_max(&settings),
             session_id,
             session_epoch,
             ..FetchRequest::default()
@@ -554,8 +577,7 @@ impl ReplicaFetchers {
 
     /// Waits until the next round may begin.
     async fn end_round(&self, fetching: &Fetching, backlog: &mut Backlog, round: Round) {
-        let bytes_max =
-            self.cluster.settings().config.replica_fetch_response_max_bytes as usize / 2;
+        let bytes_max = self.response_bytes_max(&self.cluster.settings()) as usize / 2;
         let now = self.cluster.env.clock().now();
         for (partition, end) in backlog.on_round(round, bytes_max, now) {
             partition.wait_until_acked_to(end).await;

@@ -2,6 +2,15 @@
 
 use crate::types::{NodeId, TopicIdPartition};
 
+/// Each task receives on one core, so a node with many cores gets more tasks by default.
+const CORES_PER_FETCHER: usize = 4;
+const FETCHERS_BY_DEFAULT_MAX: usize = 8;
+
+/// The tasks for each leader and log directory, unless `num.replica.fetchers` is set.
+pub(super) fn fetchers_by_default(cores: usize) -> i32 {
+    (cores / CORES_PER_FETCHER).clamp(1, FETCHERS_BY_DEFAULT_MAX) as i32
+}
+
 /// A task that copies partitions. Each has its own connection and fetch session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct FetcherId {
@@ -46,6 +55,11 @@ mod tests {
 
     use super::*;
     use crate::types::TopicId;
+
+    #[test]
+    fn a_node_with_more_cores_has_more_fetchers() {
+        assert_eq!([1, 2, 7, 8, 32, 256].map(fetchers_by_default), [1, 1, 1, 2, 8, 8]);
+    }
 
     #[test]
     fn the_partitions_of_one_leader_use_all_lanes_and_no_other() {
