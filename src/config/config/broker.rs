@@ -344,7 +344,7 @@ options! {
     /// The most bytes in one response to a follower.
     replica_fetch_response_max_bytes: i32 = "10485760" in at_least(0),
         "replica.fetch.response.max.bytes", ReadOnly;
-    /// How many connections copy the partitions of each leader side by side. At most 256 are used.
+    /// How many connections copy the partitions of each leader side by side. At most 256 are used. Unless it is set, a node has one for each four cores, up to eight.
     num_replica_fetchers: i32 = "1" in at_least(1), "num.replica.fetchers", ClusterWide;
     /// The pause of a follower after an error.
     replica_fetch_backoff_ms: i32 = "1000" in at_least(0), "replica.fetch.backoff.ms", ReadOnly;
