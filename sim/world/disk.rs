@@ -16,6 +16,7 @@ use bytes::{Bytes, BytesMut};
 use ottla::env::disk::{Disk, Entry, File, Open, Space};
 use serde::{Deserialize, Serialize};
 
+use self::bulk::BulkWork;
 use self::damage::FileKind;
 use self::device::StalledCalls;
 use self::faults::{FailureReason, Fault, Faults, eio};
@@ -31,6 +32,7 @@ use crate::trace::{Trace, TraceEvent};
 use crate::triggers::Triggers;
 use crate::triggers::Window;
 
+mod bulk;
 pub mod damage;
 pub mod device;
 pub mod faults;
@@ -171,7 +173,7 @@ impl NodeDisk {
         state.incarnation = Some(incarnation);
         state.faults.boot();
         drop(state);
-        SimDisk { node: self.clone(), incarnation }
+        SimDisk { node: self.clone(), incarnation, bulk: BulkWork::new(self.scheduler.clone()) }
     }
 
     pub fn process_crash(&self) {
@@ -390,6 +392,7 @@ impl State {
 pub struct SimDisk {
     node: NodeDisk,
     incarnation: u64,
+    bulk: Arc<BulkWork>,
 }
 
 impl SimDisk {
@@ -706,7 +709,7 @@ impl File for SimFile {
 
     async fn read_at(&self, at: u64, len_max: u32) -> io::Result<Bytes> {
         self.disk().wait_while_stalled(StalledCalls::Reads, &self.handle.path).await?;
-        self.disk().wait_for_device(|latency| &latency.read_micros).await?;
+        self.disk().wait_for_bulk().await?;
         let mut state = self.disk().state_if_alive()?;
         let State { volume, faults, .. } = &mut *state;
         faults.fail_if_armed(Fault::FailRead, &self.handle.path)?;
@@ -741,7 +744,7 @@ impl File for SimFile {
     }
 
     async fn write_out(&self) {
-        _ = self.disk().wait_for_device(|latency| &latency.read_micros).await;
+        _ = self.disk().wait_for_bulk().await;
     }
 
     async fn write_back(&self) {
@@ -750,6 +753,10 @@ impl File for SimFile {
 
     async fn sync(&self) -> io::Result<()> {
         self.sync_prefix(u64::MAX).await
+    }
+
+    async fn sync_ahead_of_bulk(&self) -> io::Result<()> {
+        self.disk().bulk.budget.run_small_sync(self.sync()).await
     }
 
     async fn sync_prefix(&self, end: u64) -> io::Result<()> {

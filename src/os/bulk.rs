@@ -15,8 +15,9 @@ use crate::types::Instant;
 
 mod rule;
 
-pub(super) struct BulkBudget {
-    origin: std::time::Instant,
+/// The simulator gives it the time of its world.
+pub struct BulkBudget {
+    clock: Box<dyn Fn() -> Instant + Send + Sync>,
     rule: Mutex<BulkRule>,
     /// The tasks that wait for a piece. The lock is fair, and its holder is the next to begin.
     queue: tokio::sync::Mutex<()>,
@@ -25,7 +26,7 @@ pub(super) struct BulkBudget {
 }
 
 /// Bytes that may be under way until this is dropped.
-pub(super) struct Piece {
+pub struct Piece {
     budget: Arc<BulkBudget>,
     bytes: u64,
 }
@@ -34,9 +35,14 @@ pub(super) struct Piece {
 struct Queued<'a>(&'a AtomicUsize);
 
 impl BulkBudget {
-    pub fn new() -> Arc<BulkBudget> {
+    pub(super) fn new() -> Arc<BulkBudget> {
+        let origin = std::time::Instant::now();
+        BulkBudget::with_clock(move || Instant(origin.elapsed()))
+    }
+
+    pub fn with_clock(clock: impl Fn() -> Instant + Send + Sync + 'static) -> Arc<BulkBudget> {
         Arc::new(BulkBudget {
-            origin: std::time::Instant::now(),
+            clock: Box::new(clock),
             rule: Mutex::new(BulkRule::new()),
             queue: tokio::sync::Mutex::default(),
             queued: AtomicUsize::new(0),
@@ -85,7 +91,7 @@ impl BulkBudget {
     }
 
     fn now(&self) -> Instant {
-        Instant(self.origin.elapsed())
+        (self.clock)()
     }
 }
 

@@ -61,7 +61,8 @@ use crate::env::store::{Store, StoreError, StoreOptions};
 use crate::env::{Env, Task};
 
 mod blocking;
-mod bulk;
+#[doc(hidden)]
+pub mod bulk;
 mod calls;
 pub mod clock;
 pub mod disk;

@@ -1,0 +1,75 @@
+//! Cold reads and large writes go through the broker's own budget for bulk work.
+//!
+//! Simulated files are small, so each call asks for as much as it can get. Then two or three fill
+//! the budget, and the others wait as they would on a busy volume.
+//!
+//! Nobody may starve: this file asserts that no call begins before one that has waited longer. A
+//! call that waits for ever stops its client, which the checkers of progress notice.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use ottla::env::tokio::bulk::BulkBudget;
+use ottla::types::Instant;
+
+use super::SimDisk;
+use crate::scheduler::Scheduler;
+
+/// Of one process.
+pub(super) struct BulkWork {
+    pub budget: Arc<BulkBudget>,
+    calls: Mutex<Calls>,
+}
+
+#[derive(Default)]
+struct Calls {
+    /// Each has its number.
+    waiting: BTreeSet<u64>,
+    count: u64,
+}
+
+/// A call that waits for the budget. It may be cancelled there.
+struct Waiting<'a> {
+    work: &'a BulkWork,
+    number: u64,
+}
+
+impl BulkWork {
+    pub fn new(scheduler: Scheduler) -> Arc<BulkWork> {
+        let budget = BulkBudget::with_clock(move || Instant(scheduler.now()));
+        Arc::new(BulkWork { budget, calls: Mutex::default() })
+    }
+
+    fn calls(&self) -> MutexGuard<'_, Calls> {
+        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn enter(&self) -> Waiting<'_> {
+        let mut calls = self.calls();
+        calls.count += 1;
+        let number = calls.count;
+        calls.waiting.insert(number);
+        Waiting { work: self, number }
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.work.calls().waiting.remove(&self.number);
+    }
+}
+
+impl SimDisk {
+    /// Takes the time of one cold read, or of one piece of a large write.
+    pub(super) async fn wait_for_bulk(&self) -> io::Result<()> {
+        let waiting = self.bulk.enter();
+        let piece = self.bulk.budget.take(u64::MAX).await;
+
+        let is_first = self.bulk.calls().waiting.first() == Some(&waiting.number);
+        assert!(piece.is_none() || is_first, "bulk work has overtaken a call that waits");
+        drop(waiting);
+
+        self.wait_for_device(|latency| &latency.read_micros).await
+    }
+}
