@@ -9,16 +9,18 @@ use std::time::Duration;
 use ottla::env::net::{Conn, Net};
 use ottla::protocol::api::ApiKey;
 use ottla::protocol::frame::RequestFrame;
-use ottla::protocol::messages::produce_request::ProduceRequest;
+use ottla::protocol::messages::produce_request::{ProduceRequest, TopicProduceData};
 use ottla::protocol::messages::write_txn_markers_request::WriteTxnMarkersRequest;
 use ottla::protocol::records::batch::Batch;
 use ottla::protocol::wire::Records;
+use ottla::types::TopicId;
 use tokio::io::AsyncWriteExt;
 
 use super::Nemesis;
 use super::copies::{CopyKind, Received};
 use crate::net::SimNet;
 use crate::plan::Plan;
+use crate::workload::Role;
 use crate::world::World;
 
 /// The node may give a request up when its connection closes.
@@ -49,11 +51,20 @@ impl Nemesis {
             return None;
         }
 
-        let condition =
-            condition(RequestFrame::decode(request.frame.slice(4..)).ok()?, &self.plan)?;
+        let frame = RequestFrame::decode(request.frame.slice(4..)).ok()?;
+        let condition = condition(frame, &|topic| self.may_be_recreated(topic))?;
         let after_ms_max = *fault.prng.pick(&[10, 1000, 3000, 10_000]);
         let after_ms = fault.prng.between(0..after_ms_max);
         Some(Echo { condition, request: request.clone(), after_ms })
+    }
+
+    fn may_be_recreated(&self, topic: &TopicProduceData) -> bool {
+        if topic.topic_id == TopicId::ZERO {
+            return is_recreated(&self.plan, &topic.name);
+        }
+
+        let image = self.checker.image();
+        image.topic_by_id(topic.topic_id).is_none_or(|topic| is_recreated(&self.plan, &topic.name))
     }
 
     pub fn send_later(&self, echo: Echo) {
@@ -79,11 +90,17 @@ async fn send(world: World, echo: Received) -> io::Result<()> {
 }
 
 /// `None` if no broker could tell the echo from a new request.
-fn condition(request: RequestFrame, plan: &Plan) -> Option<Condition> {
+fn condition(
+    request: RequestFrame,
+    may_be_recreated: &dyn Fn(&TopicProduceData) -> bool,
+) -> Option<Condition> {
     match request.api {
-        // A new topic of the same name knows nothing of the batch.
-        ApiKey::Produce if recreates_topics(plan) => None,
-        ApiKey::Produce => is_idempotent(request.body().ok()?).then_some(Condition::AfterSuccess),
+        ApiKey::Produce => {
+            let request: ProduceRequest = request.body().ok()?;
+            // A new topic of the same name knows nothing of the batch.
+            let is_known = !request.topic_data.iter().any(may_be_recreated);
+            (is_known && is_idempotent(request)).then_some(Condition::AfterSuccess)
+        }
 
         // Before transaction version 2, all transactions of a producer have the same epoch.
         ApiKey::EndTxn => {
@@ -135,8 +152,12 @@ fn condition(request: RequestFrame, plan: &Plan) -> Option<Condition> {
     }
 }
 
-fn recreates_topics(plan: &Plan) -> bool {
-    !plan.models.is_empty() || (0..plan.topics.len()).any(|topic| plan.is_deleted(topic))
+/// A model names its topics after itself, and deletes them.
+fn is_recreated(plan: &Plan, name: &str) -> bool {
+    let of_model = |index| name.starts_with(&format!("{}-", Role::Model(index)));
+    let planned = plan.topics.iter().position(|topic| topic.name == name);
+
+    (0..plan.models.len()).any(of_model) || planned.is_some_and(|topic| plan.is_deleted(topic))
 }
 
 fn is_idempotent(request: ProduceRequest) -> bool {
@@ -147,4 +168,18 @@ fn is_idempotent(request: ProduceRequest) -> bool {
     let mut partitions = request.topic_data.into_iter().flat_map(|topic| topic.partition_data);
 
     request.acks == -1 && partitions.all(|partition| partition.records.is_some_and(has_producer))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_model_keeps_echoes_only_from_its_own_topics() {
+        let mut plans = (0..100).map(|seed| Plan::draw_without_story(seed, 4000, 1));
+        let plan = plans.find(|plan| !plan.models.is_empty() && !plan.is_deleted(0)).unwrap();
+
+        assert!(is_recreated(&plan, "model-0-1"));
+        assert!(!is_recreated(&plan, &plan.topics[0].name));
+    }
 }
