@@ -1,7 +1,6 @@
 //! The store loses the point that a restore would take. The restore must not go on with an older one.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 
 use ottla::remote::format::point_key;
 use ottla::remote::point::PointId;
@@ -43,28 +42,14 @@ pub(super) async fn check(cluster: &SecondCluster, prng: &mut Prng) -> Result<bo
         return Ok(true);
     }
 
-    // After a clock went back, the intact points may enclose the time that was asked for. The store
-    // then looks the same as if the lost point had been a later one.
-    let next = first_intact(cluster, taken.number + 1..meant.number).await?;
-    if at.is_some_and(|at| taken.time_ms == at || next.is_some_and(|next| next.time_ms > at)) {
+    // After a clock went back, an earlier point may have the very time that was asked for.
+    if at == Some(taken.time_ms) {
         return Ok(true);
     }
 
     Err(inconsistent(format!(
         "{selector:?} means {meant:?}, and after its loss a restore takes {taken:?}"
     )))
-}
-
-async fn first_intact(
-    cluster: &SecondCluster,
-    numbers: Range<u64>,
-) -> Result<Option<PointId>, Violation> {
-    let plan = cluster.plan.clone();
-    let reading = cluster.ask("the reader of the next point", async move |client| {
-        let found = source(client.env(), &plan)?.readable_point(&mut numbers.clone()).await;
-        Ok(found.map_err(|error| error.to_string())?.map(|point| point.id))
-    });
-    reading.await
 }
 
 /// `None` if the command fails.
