@@ -15,6 +15,9 @@ const SHARE_OF_SMALL_WORLDS: f64 = 0.25;
 
 const WITH_DISK_HEALTH: f64 = 0.7;
 
+const LAG: &str = "replica.lag.time.max.ms";
+const DEFAULT_LAG_MS: &str = "30000";
+
 const KINDS: [Lasting; 6] = [
     Lasting::Full,
     Lasting::KeptFull,
@@ -96,15 +99,15 @@ impl Plan {
                 Lasting::Pauses,
                 Lasting::WithoutMetadata,
             ]);
-            self.end_with(
-                if kind == Lasting::AllDisksSlow && !self.has_second_dir() {
-                    Lasting::HangingDisk
-                } else {
-                    kind
-                },
-                0,
-                prng,
-            );
+            let kind = match kind {
+                Lasting::AllDisksSlow if !self.has_second_dir() => Lasting::HangingDisk,
+                kind => kind,
+            };
+            if kind == Lasting::AllDisksSlow {
+                // No replica may leave then. With a lag of a few slow syncs, one would have to.
+                self.options.insert(LAG.into(), DEFAULT_LAG_MS.into());
+            }
+            self.end_with(kind, 0, prng);
         }
     }
 
@@ -150,5 +153,28 @@ mod tests {
             }
         }
         assert!(KINDS.iter().all(|kind| kinds.contains(kind)), "{kinds:?}");
+    }
+
+    #[test]
+    fn where_all_disks_are_slow_the_replicas_may_lag() {
+        let mut plans = (0..100).map(|seed| Plan::draw_without_story(seed, 4000, 3));
+        let fits = |plan: &Plan| plan.has_second_dir() && plan.can_spare_any_node();
+        let mut plan = plans.find(|plan| fits(plan) && !plan.faults.is_empty()).unwrap();
+        plan.faults.retain(|planned| !matches!(planned.fault, Fault::Lasting { .. }));
+        plan.options.insert("log.dir.impaired.ms".into(), "2000".into());
+        plan.options.insert(LAG.into(), "3000".into());
+
+        let drawn = (0..200).map(|seed| {
+            let mut plan = plan.clone();
+            plan.draw_sick_node(&mut Prng::stream(seed, crate::prng::Subsystem::Plan, 0, 0));
+            plan
+        });
+        let is_slow = |planned: &PlannedFault| {
+            matches!(planned.fault, Fault::Lasting { kind: Lasting::AllDisksSlow, .. })
+        };
+        let slow: Vec<Plan> = drawn.filter(|plan| plan.faults.iter().any(is_slow)).collect();
+
+        assert!(!slow.is_empty());
+        assert!(slow.iter().all(|plan| plan.options[LAG] == DEFAULT_LAG_MS));
     }
 }
