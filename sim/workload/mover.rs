@@ -41,17 +41,24 @@ const REPEATED_AFTER: Duration = Duration::from_millis(500);
 pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str) {
     workload.wait_for_topics(env).await;
     let begun = env.clock().now();
-    let mut mover =
-        Mover { workload, name, client: workload.client(env, name), moved: BTreeMap::new() };
+    let mut mover = Mover {
+        workload,
+        name,
+        client: workload.client(env, name),
+        moved: BTreeMap::new(),
+        drained: BTreeSet::new(),
+    };
     for planned in &workload.plan.moves {
         env.clock().sleep_until(begun.after(Duration::from_millis(planned.at_ms))).await;
         if workload.is_healed() {
-            return;
+            break;
         }
         if let Err(error) = mover.step(env.clock(), planned).await {
             workload.back_off(env, name, &error).await;
         }
     }
+
+    Box::pin(mover.lift_late_cordons(env.clock())).await;
 }
 
 struct Mover<'a, E: Env> {
@@ -60,6 +67,8 @@ struct Mover<'a, E: Env> {
     client: Client<E>,
     /// Nobody else moves any. With the targets of requests that may still be on their way.
     moved: BTreeMap<(Text, i32), Vec<Vec<i32>>>,
+    /// The nodes that a drain has tried to cordon.
+    drained: BTreeSet<usize>,
 }
 
 impl<E: Env> Mover<'_, E> {

@@ -30,6 +30,9 @@ use crate::world::id_of;
 
 const CORDON: &str = "cordoned.log.dirs";
 
+/// So long after the last fault, the request of a drain may still take effect.
+const CORDON_DELAY_MAX: Duration = Duration::from_secs(10);
+
 /// An interrupted drain leaves its throttle behind, and followers must still catch up.
 const DRAIN_BYTES_PER_SECOND: i64 = 1 << 20;
 
@@ -61,8 +64,48 @@ impl<E: Env> Mover<'_, E> {
         }
 
         if let Command::Drain { node } = *command {
-            Box::pin(lift_cordon(&admin, node)).await;
+            self.drained.insert(node);
+            Box::pin(self.lift_cordon(&admin, node)).await;
         }
+    }
+
+    /// A drain may have given up a request that a broker still holds. The broker forwards it when
+    /// it reaches the controller again, which may be after the cordon was lifted.
+    pub(super) async fn lift_late_cordons(&self, clock: &E::Clock) {
+        if self.drained.is_empty() {
+            return;
+        }
+
+        let admin = Admin::new(&self.client);
+        let mut faults_seen_at = clock.now();
+        while clock.now().since(faults_seen_at) < CORDON_DELAY_MAX {
+            clock.sleep(RETRY).await;
+            if !self.workload.is_healed() {
+                faults_seen_at = clock.now();
+            }
+
+            for &node in &self.drained {
+                let image = self.workload.harness.committed_image();
+                if image.broker_config(id_of(node), CORDON).is_some() {
+                    self.workload.note(self.name, format!("finds node {node} cordoned again"));
+                    self.lift_cordon(&admin, node).await;
+                }
+            }
+        }
+    }
+
+    /// Later moves and new topics need all brokers.
+    async fn lift_cordon(&self, admin: &Admin, node: usize) {
+        let broker = Resource::Broker(id_of(node).0);
+        let changes = Changes::from([(CORDON.to_owned(), None)]);
+        while options::alter(admin, &broker, &changes).await.is_err() {
+            admin.sleep(RETRY).await;
+        }
+
+        let image = self.workload.harness.committed_image();
+        let left = image.broker_config(id_of(node), CORDON).unwrap_or("none");
+        self.workload
+            .note(self.name, format!("lifts the cordon of node {node}, and {left} is left"));
     }
 
     /// A topic may have been created between the plan and the cordon, so only older ones count.
@@ -119,14 +162,6 @@ impl<E: Env> Mover<'_, E> {
             let evidence = format!("a command says that {done:?} is done, with {partition:?}");
             self.workload.broken(DescriptionsMatchCluster, evidence);
         }
-    }
-}
-
-/// Later moves and new topics need all brokers.
-async fn lift_cordon(admin: &Admin, node: usize) {
-    let changes = Changes::from([(CORDON.to_owned(), None)]);
-    while options::alter(admin, &Resource::Broker(id_of(node).0), &changes).await.is_err() {
-        admin.sleep(RETRY).await;
     }
 }
 
