@@ -129,11 +129,12 @@ impl<O: Oracle> Shrinking<'_, O> {
         Some(found / variants)
     }
 
-    /// The run ends soon after the failure.
+    /// Drops what comes after the failure. The length of the run stays, because clients space their
+    /// steps by it: with another one, the run would differ from its beginning.
     fn until(&mut self, failed_ms: u64) {
-        if failed_ms < lasts_ms(&self.plan) {
-            self.first(1, |plan, _| cut(plan, failed_ms + 1));
-        }
+        let end_ms = failed_ms.saturating_add(1);
+        self.attempt(without_later_events(&self.plan, end_ms));
+        self.attempt(without_later_steps(&self.plan, end_ms));
     }
 
     fn shorten(&mut self) {
@@ -293,11 +294,32 @@ fn lasts_ms(plan: &Value) -> u64 {
 
 /// A shorter run, without what would have come later.
 fn cut(plan: &Value, lasts_ms: u64) -> Value {
+    let mut plan = without_later_events(plan, lasts_ms);
+    plan[LASTS_MS] = json!(lasts_ms);
+    plan
+}
+
+fn without_later_events(plan: &Value, end_ms: u64) -> Value {
     let mut plan = plan.clone();
     plan.retain(&|element| {
-        element.get("at_ms").and_then(Value::as_u64).is_none_or(|at_ms| at_ms < lasts_ms)
+        element.get("at_ms").and_then(Value::as_u64).is_none_or(|at_ms| at_ms < end_ms)
     });
-    plan[LASTS_MS] = json!(lasts_ms);
+    plan
+}
+
+/// A client pauses before each of its steps, so none begins before the sum of the pauses so far.
+fn without_later_steps(plan: &Value, end_ms: u64) -> Value {
+    let mut plan = plan.clone();
+    for pattern in plan.lists() {
+        plan.change(&pattern, |list| {
+            let Some(steps) = list.as_array_mut() else { return };
+            let mut earliest_ms = 0;
+            steps.retain(|step| {
+                earliest_ms += step.get("after_ms").and_then(Value::as_u64).unwrap_or(0);
+                earliest_ms < end_ms
+            });
+        });
+    }
     plan
 }
 

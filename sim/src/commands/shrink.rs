@@ -58,9 +58,12 @@ pub fn shrink_failed(plan: &Plan, before: &Report, time_max: Duration, jobs: u64
     let dir = artifacts::dir_of(plan).join("shrunk");
     let value = json!(plan);
     let mut court = RunningOracle {
-        sign: signature_of(failure),
+        best: Failed {
+            sign: signature_of(failure),
+            at_ms: before.simulated_ms,
+            events: before.events,
+        },
         limit: Duration::from_secs(2) + Duration::from_millis(before.cpu_ms) * 2,
-        failed_ms: before.simulated_ms,
         until: begun + time_max,
         jobs,
         runs: AtomicUsize::new(0),
@@ -69,7 +72,7 @@ pub fn shrink_failed(plan: &Plan, before: &Report, time_max: Duration, jobs: u64
         events: shrink::events(&value),
         file: dir.join(artifacts::PLAN_FILE),
     };
-    eprintln!("{}\n  {}", artifacts::headline(before), court.sign);
+    eprintln!("{}\n  {}", artifacts::headline(before), court.best.sign);
     let defaults =
         [("link", json!(Link::default())), ("nodes/*/latency", json!(DiskLatency::default()))];
     let small = shrink::shrink(value.clone(), before.simulated_ms, &defaults, &mut court);
@@ -114,14 +117,30 @@ pub fn signature_of(failure: &Failure) -> String {
     }
 }
 
+/// How the run of a plan has failed.
+struct Failed {
+    sign: String,
+    at_ms: u64,
+    /// The length of the trace.
+    events: u64,
+}
+
+impl Failed {
+    /// `None` unless the run fails in the same way, with no longer a trace. Otherwise a plan with
+    /// fewer events could replace this failure by a later one, which is harder to read.
+    fn successor(&self, report: &Report) -> Option<Failed> {
+        let sign = signature_of(report.failure.as_ref()?);
+        let failed = Failed { sign, at_ms: report.simulated_ms, events: report.events };
+        (failed.sign == self.sign && failed.events <= self.events).then_some(failed)
+    }
+}
+
 /// Decides by running.
 struct RunningOracle {
-    /// Of the failure that is to stay.
-    sign: String,
+    /// The failure of the present plan.
+    best: Failed,
     /// CPU time for one run.
     limit: Duration,
-    /// When the present plan fails. Most candidates pass, and need not run to their end for that.
-    failed_ms: u64,
     until: Instant,
     jobs: u64,
     runs: AtomicUsize,
@@ -133,19 +152,17 @@ struct RunningOracle {
 }
 
 impl RunningOracle {
-    /// When the plan fails in the wanted way, if it does.
-    fn failed_ms_of(&self, plan: &Value) -> Option<u64> {
+    /// The failure of a candidate, if it may replace the present plan.
+    fn failure_of(&self, plan: &Value) -> Option<Failed> {
         // What is no plan needs no process to say so.
-        if !serde_json::from_value::<Plan>(plan.clone()).is_ok_and(|plan| plan.has_roles()) {
-            return None;
-        }
+        let text = plan.to_string();
+        Plan::parse(&text).ok()?;
 
         self.runs.fetch_add(1, Ordering::Relaxed);
-        let until_ms = self.failed_ms + LATER_MS_MAX;
-        let report = process::run_json(plan.to_string(), None, self.limit, Some(until_ms)).ok()?;
-
-        let failure = report.failure?;
-        (signature_of(&failure) == self.sign).then_some(report.simulated_ms)
+        // Most candidates pass, and need not run to their end for that.
+        let until_ms = self.best.at_ms + LATER_MS_MAX;
+        let report = process::run_json(text, None, self.limit, Some(until_ms)).ok()?;
+        self.best.successor(&report)
     }
 }
 
@@ -157,7 +174,7 @@ impl Oracle for RunningOracle {
         candidate: &(dyn Fn(usize) -> Value + Sync),
     ) -> Option<usize> {
         let next = AtomicUsize::new(0);
-        let found = Mutex::new(BTreeMap::<usize, u64>::new());
+        let found = Mutex::new(BTreeMap::<usize, Failed>::new());
         let look = || {
             while !self.is_over() {
                 let index = next.fetch_add(1, Ordering::Relaxed);
@@ -165,8 +182,8 @@ impl Oracle for RunningOracle {
                 if index >= count || is_late {
                     return;
                 }
-                if let Some(failed_ms) = self.failed_ms_of(&candidate(index)) {
-                    found.lock().expect("nobody panics with it").insert(index, failed_ms);
+                if let Some(failed) = self.failure_of(&candidate(index)) {
+                    found.lock().expect("nobody panics with it").insert(index, failed);
                 }
             }
         };
@@ -176,9 +193,8 @@ impl Oracle for RunningOracle {
             }
         });
 
-        let (index, failed_ms) =
-            found.into_inner().expect("nobody panicked with it").pop_first()?;
-        self.failed_ms = failed_ms;
+        let (index, failed) = found.into_inner().expect("nobody panicked with it").pop_first()?;
+        self.best = failed;
         Some(index)
     }
 
@@ -234,5 +250,19 @@ mod tests {
         assert_ne!(panic("panicked at src/log.rs:1:2:"), panic("panicked at src/log.rs:3:4:"));
         assert_eq!(panic("broker-0 stopped: offset 7"), panic("broker-0 stopped: offset 11"));
         assert_ne!(panic("broker-0 stopped: offset 7"), panic("broker-0 stopped: epoch 7"));
+    }
+
+    #[test]
+    fn a_candidate_with_a_longer_trace_is_no_progress() {
+        let report = |evidence: &str, events| {
+            let evidence = evidence.to_string();
+            let failure = Failure { kind: Kind::Panic, invariant: None, evidence, events: vec![] };
+            Report { failure: Some(failure), events, ..Report::default() }
+        };
+        let best = Failed { sign: signature(Kind::Panic, None, "lost"), at_ms: 1900, events: 2306 };
+
+        assert!(best.successor(&report("lost", 2306)).is_some());
+        assert!(best.successor(&report("lost", 2307)).is_none());
+        assert!(best.successor(&report("doubled", 100)).is_none());
     }
 }

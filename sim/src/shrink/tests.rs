@@ -126,11 +126,16 @@ fn numbers_come_down_to_where_they_matter() {
 }
 
 #[test]
-fn a_run_ends_soon_after_its_failure() {
-    let mut asked = Asked { fails: |_: &Value| true, runs: 0, runs_max: 1 };
-    let small = shrink(plan(), 1_234, &[], &mut asked);
-    assert_eq!(lasts_ms(&small), 1_235);
-    assert_eq!(ids(&small, "faults", "at_ms").last(), Some(&1_200));
+fn what_follows_the_failure_goes_first_and_the_run_keeps_its_length() {
+    // As in a real run, the failure depends on the length.
+    let fails = |plan: &Value| lasts_ms(plan) == 10_000;
+    let mut asked = Asked { fails, runs: 0, runs_max: 2 };
+
+    let small = shrink(plan(), 200, &[], &mut asked);
+
+    assert_eq!(lasts_ms(&small), 10_000);
+    assert_eq!(ids(&small, "faults", "at_ms"), [0, 100, 200]);
+    assert_eq!(ids(&small, "producers/*/bursts", "id").len(), 3 * 20);
 }
 
 #[test]
