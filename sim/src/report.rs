@@ -377,6 +377,37 @@ mod tests {
         assert!(other.iter().all(|line| !line.contains("produce")), "{other:?}");
     }
 
+    #[test]
+    fn a_kill_and_a_failed_write_are_told_however_many_faults_follow() {
+        let trace = Trace::default();
+        let record = |place, what| trace.record(Duration::from_micros(1), place, what);
+        let path = || "/data/orders-1/0.log".into();
+        record("broker-0", TraceEvent::Kill("Process".to_string()));
+        record("broker-0", TraceEvent::Write { path: path(), at: 65536, bytes: 0 });
+        record(
+            "broker-0",
+            TraceEvent::Failed { call: "write", path: path(), error: "full".into() },
+        );
+        record("mover", "Drain { node: 0 } is interrupted".into());
+        for id in 0..20 {
+            record("nemesis", format!("#{id} LateTasks {{ node: 1, ms: {id} }}").into());
+        }
+
+        let mut outcome = RunOutcome { trace: trace.kept(), ..outcome(Some("orders-1 is lost")) };
+        explanation::explain(&mut outcome);
+
+        let text = outcome.report.explanation.join("\n");
+        for wanted in [
+            "kill Process",
+            "write 0 at 65536 of /data/orders-1/0.log",
+            "failed write of /data/orders-1/0.log: full",
+            "Drain",
+            "LateTasks",
+        ] {
+            assert_eq!(text.matches(wanted).count(), 1, "{wanted} in\n{text}");
+        }
+    }
+
     fn data(page: &str) -> Value {
         let (_, after) = page.split_once("id=\"data\">").unwrap();
         let (json, _) = after.split_once("</script>").unwrap();

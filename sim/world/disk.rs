@@ -449,20 +449,22 @@ impl Disk for SimDisk {
     fn open(&self, path: &Path, how: Open) -> io::Result<SimFile> {
         let mut state = self.state_if_alive()?;
         let State { volume, faults, .. } = &mut *state;
-        faults.fail_if_armed(Fault::FailOpen, path)?;
+        self.fail_if_armed(faults, Fault::FailOpen, path)?;
         if faults.take(Fault::NoSpace, path).is_some() {
             faults.on_disk_full();
-            return Err(ErrorKind::StorageFull.into());
+            return Err(self.failed("open", path, ErrorKind::StorageFull.into()));
         }
-        faults.check_open_files(|| volume.open_files())?;
+        let has_room = faults.check_open_files(|| volume.open_files());
+        has_room.map_err(|error| self.failed("open", path, error))?;
         let is_new = !matches!(how, Open::Existing) && !volume.exists(path);
         let ino = volume.open(path, how, self.node.clock.wall_ms()).inspect_err(|error| {
             if error.kind() == ErrorKind::StorageFull {
                 faults.on_disk_full();
+                self.failed("open", path, error.kind().into());
             }
         })?;
         drop(state);
-        self.node.record(TraceEvent::Open { path: text(path).into(), ino: ino.0, is_new });
+        self.node.record(TraceEvent::Open { path: text(path).into(), is_new });
         if is_new {
             self.add_to_step("create", path);
             self.names_changed(path);
@@ -478,7 +480,7 @@ impl Disk for SimDisk {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.node.record(["rename ", text(from), " to ", text(to)].concat());
-        self.state_if_alive()?.faults.fail_if_armed(Fault::FailRename, from)?;
+        self.fail_if_armed(&mut self.state_if_alive()?.faults, Fault::FailRename, from)?;
         let mut removals = self.node.before_removal(&Call::Rename { to: to.to_owned() }, from);
         removals.extend(self.node.before_removal(&Call::Overwrite, to));
         let mut state = self.state_if_alive()?;
@@ -500,7 +502,7 @@ impl Disk for SimDisk {
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.node.record(["remove ", text(path)].concat());
-        self.state_if_alive()?.faults.fail_if_armed(Fault::FailRemove, path)?;
+        self.fail_if_armed(&mut self.state_if_alive()?.faults, Fault::FailRemove, path)?;
         let removals = self.node.before_removal(&Call::Remove, path);
         self.state_if_alive()?.volume.remove(path)?;
         if let Some(root) = path.parent()
@@ -516,7 +518,7 @@ impl Disk for SimDisk {
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
         self.node.record(format!("remove all {}", path.display()));
-        self.state_if_alive()?.faults.fail_if_armed(Fault::FailRemove, path)?;
+        self.fail_if_armed(&mut self.state_if_alive()?.faults, Fault::FailRemove, path)?;
         let removals = self.node.before_removal(&Call::Remove, path);
         self.state_if_alive()?.volume.remove_dir_all(path)?;
         self.node.after_removal(&removals);
@@ -557,7 +559,7 @@ impl Disk for SimDisk {
         let upto = self.begin_sync(dir)?;
         self.wait_for_sync(dir).await?;
         let mut state = self.state_if_alive()?;
-        state.faults.fail_if_armed(Fault::FailSyncDir, dir)?;
+        self.fail_if_armed(&mut state.faults, Fault::FailSyncDir, dir)?;
         state.volume.finish_sync_dir(ino, upto);
         drop(state);
         self.node.record(["sync dir ", text(dir)].concat());
@@ -582,10 +584,9 @@ impl Disk for SimDisk {
                 *failed_syncs += 1;
             }
             drop(state);
-            self.node.record(format!("failed sync all {}", dir.display()));
-            return Err(eio());
+            return Err(self.failed("sync all", dir, eio()));
         }
-        faults.fail_if_armed(Fault::FailSyncDir, dir)?;
+        self.fail_if_armed(faults, Fault::FailSyncDir, dir)?;
         match device.lacks_syncfs {
             true => volume.finish_sync_below(dir, upto),
             false => volume.finish_sync_all(upto),
@@ -625,8 +626,8 @@ impl SimFile {
         self.disk().node.record(what);
     }
 
-    fn ino(&self) -> u64 {
-        self.handle.ino.0
+    fn path(&self) -> Box<str> {
+        text(&self.handle.path).into()
     }
 
     fn write(&self, at: u64, data: Bytes) -> io::Result<()> {
@@ -649,11 +650,10 @@ impl SimFile {
         if path.extension().is_some_and(|kind| kind == "log") {
             self.disk().node.triggers.fire(Window::Unsynced);
         }
-        self.record(TraceEvent::Write { ino: self.ino(), at, bytes: written as u64 });
-        if struck.is_some() {
-            return Err(eio());
-        }
-        if written < len { Err(ErrorKind::StorageFull.into()) } else { Ok(()) }
+        self.record(TraceEvent::Write { path: self.path(), at, bytes: written as u64 });
+        let error =
+            struck.map(|_| eio()).or((written < len).then(|| ErrorKind::StorageFull.into()));
+        error.map_or(Ok(()), |error| Err(self.disk().failed("write", path, error)))
     }
 }
 
@@ -666,12 +666,12 @@ impl File for SimFile {
         let removals = self.before_change(&Call::Truncate, len);
         let wall_ms = self.disk().node.clock.wall_ms();
         let mut state = self.disk().state_if_alive()?;
-        state.faults.fail_if_armed(Fault::FailWrite, &self.handle.path)?;
+        self.disk().fail_if_armed(&mut state.faults, Fault::FailWrite, &self.handle.path)?;
         state.volume.set_len(self.handle.ino, len, wall_ms);
         drop(state);
         self.disk().node.after_removal(&removals);
         self.disk().add_to_step("truncate", &self.handle.path);
-        self.record(TraceEvent::SetLen { ino: self.ino(), len });
+        self.record(TraceEvent::SetLen { path: self.path(), len });
         Ok(())
     }
 
@@ -712,10 +712,10 @@ impl File for SimFile {
         self.disk().wait_for_bulk().await?;
         let mut state = self.disk().state_if_alive()?;
         let State { volume, faults, .. } = &mut *state;
-        faults.fail_if_armed(Fault::FailRead, &self.handle.path)?;
+        self.disk().fail_if_armed(faults, Fault::FailRead, &self.handle.path)?;
         if volume.has_bad_sector(self.handle.ino, at..at + u64::from(len_max)) {
             faults.record_reason(FailureReason::Error);
-            return Err(eio());
+            return Err(self.disk().failed("read", &self.handle.path, eio()));
         }
         let mut read = BytesMut::new();
         volume.read(self.handle.ino, at, len_max as usize, &mut read);
@@ -775,12 +775,11 @@ impl File for SimFile {
                 *failed_syncs += 1;
             }
             drop(state);
-            self.record(TraceEvent::from(format!("failed sync of {}", self.ino())));
-            return Err(eio());
+            return Err(self.disk().failed("sync", path, eio()));
         }
         volume.finish_sync_prefix(self.handle.ino, upto, end);
         drop(state);
-        self.record(TraceEvent::Sync { ino: self.ino() });
+        self.record(TraceEvent::Sync { path: self.path() });
         Ok(())
     }
 }

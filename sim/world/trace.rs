@@ -65,21 +65,26 @@ pub enum TraceEvent {
     Probe(Event),
     Open {
         path: Box<str>,
-        ino: u64,
         is_new: bool,
     },
-    /// Bytes that reached the page cache of a file.
+    /// Bytes that reached the page cache of a file. A file keeps the path by which it was opened.
     Write {
-        ino: u64,
+        path: Box<str>,
         at: u64,
         bytes: u64,
     },
     SetLen {
-        ino: u64,
+        path: Box<str>,
         len: u64,
     },
     Sync {
-        ino: u64,
+        path: Box<str>,
+    },
+    /// A call of the disk has returned an error.
+    Failed {
+        call: &'static str,
+        path: Box<str>,
+        error: String,
     },
     /// Bytes that arrived.
     Arrive {
@@ -206,11 +211,14 @@ impl fmt::Display for TraceEvent {
             TraceEvent::Pause => f.write_str("pause"),
             TraceEvent::Resume => f.write_str("resume"),
             TraceEvent::Probe(event) => write!(f, "{event:?}"),
-            TraceEvent::Write { ino, at, bytes } => write!(f, "write {bytes} at {at} of {ino}"),
-            TraceEvent::Open { path, ino, is_new: true } => write!(f, "create {path} = {ino}"),
-            TraceEvent::Open { path, ino, .. } => write!(f, "open {path} = {ino}"),
-            TraceEvent::SetLen { ino, len } => write!(f, "set len {len} of {ino}"),
-            TraceEvent::Sync { ino } => write!(f, "sync of {ino}"),
+            TraceEvent::Write { path, at, bytes } => write!(f, "write {bytes} at {at} of {path}"),
+            TraceEvent::Open { path, is_new: true } => write!(f, "create {path}"),
+            TraceEvent::Open { path, .. } => write!(f, "open {path}"),
+            TraceEvent::SetLen { path, len } => write!(f, "set len {len} of {path}"),
+            TraceEvent::Sync { path } => write!(f, "sync of {path}"),
+            TraceEvent::Failed { call, path, error } => {
+                write!(f, "failed {call} of {path}: {error}")
+            }
             TraceEvent::Arrive { connection, to, bytes } => {
                 write!(f, "{bytes} bytes to {to} on {connection}")
             }
@@ -268,7 +276,7 @@ mod tests {
 
     #[test]
     fn the_hash_sees_time_place_and_what_happened() {
-        let (sync, cut) = (TraceEvent::Sync { ino: 3 }, TraceEvent::from("cut"));
+        let (sync, cut) = (TraceEvent::Sync { path: "c".into() }, TraceEvent::from("cut"));
         let traced = |first, place, second| {
             hash(&[(first, place, sync.clone()), (second, "net", cut.clone())])
         };
@@ -289,12 +297,12 @@ mod tests {
         let entries = [
             TraceEvent::Start { incarnation: 1 },
             TraceEvent::Start { incarnation: 2 },
-            TraceEvent::Write { ino: 1, at: 2, bytes: 3 },
-            TraceEvent::Write { ino: 1, at: 3, bytes: 2 },
-            TraceEvent::Write { ino: 2, at: 2, bytes: 3 },
-            TraceEvent::SetLen { ino: 1, len: 2 },
-            TraceEvent::SetLen { ino: 2, len: 1 },
-            TraceEvent::Sync { ino: 1 },
+            TraceEvent::Write { path: "a".into(), at: 2, bytes: 3 },
+            TraceEvent::Write { path: "a".into(), at: 3, bytes: 2 },
+            TraceEvent::Write { path: "b".into(), at: 2, bytes: 3 },
+            TraceEvent::SetLen { path: "a".into(), len: 2 },
+            TraceEvent::SetLen { path: "b".into(), len: 1 },
+            TraceEvent::Sync { path: "a".into() },
             TraceEvent::Arrive { connection: 1, to: to(9092), bytes: 5 },
             TraceEvent::Arrive { connection: 1, to: to(9093), bytes: 5 },
             TraceEvent::Arrive { connection: 5, to: to(9092), bytes: 1 },

@@ -13,14 +13,10 @@ pub fn run(arguments: &Arguments) -> i32 {
         let plan = arguments.plan(seed);
         process::run(&plan, Some(&artifacts::dir_of(&plan)), process::limit_of(&plan))
     });
-    println!("reached: {}", summary::milestones(&batch.reports));
-    let not_taken = summary::branches_not_taken(&batch.reports);
-    if !not_taken.is_empty() {
-        println!("branches that no run took: {}", not_taken.join(", "));
+    // A batch that a failure has cut short is read for that failure.
+    if arguments.keep_going || !batch.reports.iter().any(Report::is_bad) {
+        print_statistics(&batch, arguments);
     }
-    println!("{}", cases::describe(batch.reports.iter().map(|report| &report.coverage)));
-    println!("{}", summary::spending(&batch.reports, arguments));
-    summary::print_drills(&batch.reports);
     println!("{}", batch.line());
     let never_reached = summary::never_reached(&batch.reports, arguments.mix());
     if !never_reached.is_empty() {
@@ -44,6 +40,17 @@ pub fn run(arguments: &Arguments) -> i32 {
         println!("{}", artifacts::failure_text(report, &command, &dir));
     }
     exit_code
+}
+
+fn print_statistics(batch: &Batch, arguments: &Arguments) {
+    println!("reached: {}", summary::milestones(&batch.reports));
+    let not_taken = summary::branches_not_taken(&batch.reports);
+    if !not_taken.is_empty() {
+        println!("branches that no run took: {}", not_taken.join(", "));
+    }
+    println!("{}", cases::describe(batch.reports.iter().map(|report| &report.coverage)));
+    println!("{}", summary::spending(&batch.reports, arguments));
+    summary::print_drills(&batch.reports);
 }
 
 /// One run in so many may be left by its faults with nothing to check.

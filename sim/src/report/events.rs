@@ -57,12 +57,13 @@ impl Kind {
             TraceEvent::Open { .. }
             | TraceEvent::Write { .. }
             | TraceEvent::SetLen { .. }
-            | TraceEvent::Sync { .. } => Kind::Disk,
+            | TraceEvent::Sync { .. }
+            | TraceEvent::Failed { .. } => Kind::Disk,
             TraceEvent::Arrive { .. } => Kind::Net,
             TraceEvent::Text(_) if &*entry.place == "nemesis" => Kind::Fault,
             TraceEvent::Text(_) if &*entry.place == "net" => Kind::Net,
-            TraceEvent::Text(words) if words.starts_with("is told") => Kind::Words,
-            TraceEvent::Text(_) => Kind::Disk,
+            TraceEvent::Text(_) if entry.place.starts_with("broker-") => Kind::Disk,
+            TraceEvent::Text(_) => Kind::Words,
         }
     }
 

@@ -11,12 +11,24 @@ use super::{clients, micros};
 use crate::history;
 use crate::invariants::Invariant;
 use crate::run::{Failure, RunOutcome};
-use crate::trace;
+use crate::trace::{self, TraceEvent};
 
-/// Lines about faults, about the brokers' logs, and about clients.
-const FAULTS_MAX: usize = 6;
+/// Each of these subjects has its own lines, so that a common one cannot push out a rare one.
+const ENDS_MAX: usize = 5;
+const STARTS_MAX: usize = 3;
+const FAULTS_MAX: usize = 5;
+const COMMANDS_MAX: usize = 4;
+const DISK_ERRORS_MAX: usize = 3;
+const DISK_CALLS_MAX: usize = 4;
 const LOGS_MAX: usize = 14;
 const CLIENTS_MAX: usize = 8;
+
+/// So many of the last calls of the disks are searched for those that concern the failure.
+const DISK_CALLS_SEARCHED: usize = 2000;
+
+/// The clients that change the cluster as an operator does, and the drills.
+const OPERATORS: [&str; 4] = ["mover", "commands", "voter-admin", "drills"];
+
 const WORDS_CHARS_MAX: usize = 170;
 
 struct Line {
@@ -49,18 +61,22 @@ pub fn explain(outcome: &mut RunOutcome) {
         place: entry.place.to_string(),
         words: events::words(&names, &[], &entry.what),
     };
-    let faults = entries().filter(|entry| is_fault(entry)).map(line);
-    let mut of_logs: Vec<Line> = entries().filter(|entry| is_of_log(entry)).map(line).collect();
-    if mentions.has_log_of(&failure.evidence, &names)
-        || of_logs.iter().any(|line| mentions.has_log_of(&line.words, &names))
-    {
-        of_logs.retain(|line| mentions.has_log_of(&line.words, &names));
-    } else if of_logs.iter().any(|line| mentions.has(&line.place)) {
-        of_logs.retain(|line| mentions.has(&line.place));
-    }
+    let select = |is_wanted: fn(&trace::Entry) -> bool| -> Vec<Line> {
+        entries().filter(|entry| is_wanted(entry)).map(line).collect()
+    };
+    let is_past_call = |entry: &&trace::Entry| is_disk_call(entry) && micros(entry.at) <= moment_us;
+    let mut calls: Vec<Line> =
+        entries().rev().filter(is_past_call).take(DISK_CALLS_SEARCHED).map(line).collect();
+    calls.reverse();
+    let concerning = |lines| concerning(lines, &failure.evidence, &names);
 
-    let mut lines = nearest(faults.collect(), moment_us, FAULTS_MAX, FAULTS_MAX);
-    lines.extend(nearest(of_logs, moment_us, 1, LOGS_MAX));
+    let mut lines = nearest(select(is_end), moment_us, 2, ENDS_MAX);
+    lines.extend(nearest(select(is_start), moment_us, 1, STARTS_MAX));
+    lines.extend(nearest(select(is_fault), moment_us, 1, FAULTS_MAX));
+    lines.extend(nearest(select(is_command), moment_us, 2, COMMANDS_MAX));
+    lines.extend(nearest(select(is_disk_error), moment_us, 2, DISK_ERRORS_MAX));
+    lines.extend(nearest(concerning(calls), moment_us, 1, DISK_CALLS_MAX));
+    lines.extend(nearest(concerning(select(is_of_log)), moment_us, 1, LOGS_MAX));
     lines.extend(nearest(of_clients(history, &mentions, &names), moment_us, 2, CLIENTS_MAX));
     lines.cold_sort_by_key(|line| line.at_us);
     report.explanation = lines.iter().map(Line::text).collect();
@@ -78,12 +94,47 @@ pub fn moment_us(failure: &Failure) -> Option<u64> {
     evidence.split("at ").filter_map(seconds).map(|seconds| (seconds * 1e6).round() as u64).max()
 }
 
-fn is_fault(entry: &trace::Entry) -> bool {
-    match Kind::of(entry) {
-        Kind::Fault => true,
-        Kind::Process => entry.place.starts_with("broker-"),
-        _ => false,
+/// Keeps the lines of the partitions that the evidence names, or else those of its nodes.
+fn concerning(mut lines: Vec<Line>, evidence: &str, names: &TopicNames) -> Vec<Line> {
+    let mentions = Mentions::of(evidence);
+    let has_log = |line: &Line| mentions.has_log_of(&line.words, names);
+
+    if mentions.has_log_of(evidence, names) || lines.iter().any(has_log) {
+        lines.retain(has_log);
+    } else if lines.iter().any(|line| mentions.has(&line.place)) {
+        lines.retain(|line| mentions.has(&line.place));
     }
+    lines
+}
+
+fn is_of_process(entry: &trace::Entry) -> bool {
+    Kind::of(entry) == Kind::Process && entry.place.starts_with("broker-")
+}
+
+fn is_start(entry: &trace::Entry) -> bool {
+    is_of_process(entry) && matches!(entry.what, TraceEvent::Start { .. } | TraceEvent::Resume)
+}
+
+/// A node is killed, stopped or paused.
+fn is_end(entry: &trace::Entry) -> bool {
+    is_of_process(entry) && !is_start(entry)
+}
+
+fn is_fault(entry: &trace::Entry) -> bool {
+    Kind::of(entry) == Kind::Fault
+}
+
+fn is_command(entry: &trace::Entry) -> bool {
+    Kind::of(entry) == Kind::Words && OPERATORS.contains(&&*entry.place)
+}
+
+fn is_disk_error(entry: &trace::Entry) -> bool {
+    matches!(entry.what, TraceEvent::Failed { .. })
+}
+
+fn is_disk_call(entry: &trace::Entry) -> bool {
+    let only_opens = matches!(entry.what, TraceEvent::Open { is_new: false, .. });
+    Kind::of(entry) == Kind::Disk && !only_opens && !is_disk_error(entry)
 }
 
 fn is_of_log(entry: &trace::Entry) -> bool {
@@ -139,8 +190,7 @@ fn nearest(mut lines: Vec<Line>, moment_us: u64, alike_max: usize, count_max: us
 
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     lines.retain(|line| {
-        let kind = line.words.split([' ', ',']).next().unwrap_or_default();
-        let count = counts.entry(format!("{} {kind}", line.place)).or_default();
+        let count = counts.entry(line.kind()).or_default();
         *count += 1;
         *count <= alike_max
     });
@@ -150,6 +200,13 @@ fn nearest(mut lines: Vec<Line>, moment_us: u64, alike_max: usize, count_max: us
 }
 
 impl Line {
+    /// The place and the first word. The nemesis begins with numbers and nodes, so it gets three.
+    fn kind(&self) -> String {
+        let count = if self.place == "nemesis" { 3 } else { 1 };
+        let words = self.words.split([' ', ',']).filter(|word| !word.contains(char::is_numeric));
+        words.take(count).fold(self.place.clone(), |kind, word| kind + " " + word)
+    }
+
     fn text(&self) -> String {
         let mut words: String = self.words.chars().take(WORDS_CHARS_MAX).collect();
         if words.len() < self.words.len() {

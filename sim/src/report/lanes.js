@@ -39,8 +39,10 @@ const lanes = (() => {
 
   /// All lanes from top to bottom: those of a node, of the logs it holds, and of the clients on it.
   function all() {
+    // The nodes that the evidence names come first, brokers before clients.
+    const named = new Set(RUN.evidence.match(/[\w-]+/g));
     const found = [];
-    for (const node of RUN.nodes) {
+    for (const node of [...RUN.nodes].sort((a, b) => named.has(b.name) - named.has(a.name))) {
       found.push(nodeLane(node));
       found.push(...RUN.series.filter(series => series.node === node.name).map(seriesLane));
       found.push(...RUN.clients.filter(client => client.node === node.name).map(clientLane));

@@ -10,9 +10,10 @@ const timeline = (() => {
 
   function layOut() {
     view.width = canvas.clientWidth;
-    view.gutter = view.isNarrow() ? 0 : 132;
+    const all = lanes.all();
+    view.gutter = view.isNarrow() ? 0 : gutterFor(all);
     let y = 0;
-    placed = lanes.all().map(lane => {
+    placed = all.map(lane => {
       const title = view.isNarrow() && lane.name ? 18 : 0;
       const at = { ...lane, y, top: y + title + 7, height: lane.tall + title + 14 };
       y += at.height;
@@ -26,6 +27,14 @@ const timeline = (() => {
       one.height = Math.round(tall * scale);
       one.getContext("2d").setTransform(scale, 0, 0, scale, 0, 0);
     }
+  }
+
+  /// As wide as the longest name, but at most a third of the page.
+  function gutterFor(all) {
+    const to = canvas.getContext("2d");
+    to.font = `600 12.5px ${font()}`;
+    const widest = Math.max(110, ...all.map(lane => to.measureText(lane.name).width));
+    return Math.ceil(Math.min(widest + 22, view.width / 3));
   }
 
   // Drawing.

@@ -7,8 +7,10 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use super::SimDisk;
 use super::damage::FileKind;
 use crate::prng::Prng;
+use crate::trace::TraceEvent;
 
 const EIO: i32 = 5;
 const EMFILE: i32 = 24;
@@ -107,11 +109,6 @@ impl Faults {
         Some(self.armed.remove(struck).prng)
     }
 
-    /// The same where nothing is left to chance.
-    pub fn fail_if_armed(&mut self, fault: Fault, path: &Path) -> io::Result<()> {
-        self.take(fault, path).map_or(Ok(()), |_| Err(eio()))
-    }
-
     /// Fails when so many open files are the limit.
     pub fn check_open_files(&mut self, open: impl Fn() -> usize) -> io::Result<()> {
         if self.files_max.is_none_or(|max| open() < max as usize) {
@@ -159,6 +156,37 @@ impl Faults {
     pub fn boot(&mut self) {
         self.reasons.clear();
         self.failed_syncs.clear();
+    }
+}
+
+impl SimDisk {
+    /// Strikes with a fault that leaves nothing to chance, if one is armed.
+    pub(super) fn fail_if_armed(
+        &self,
+        faults: &mut Faults,
+        fault: Fault,
+        path: &Path,
+    ) -> io::Result<()> {
+        if faults.take(fault, path).is_none() {
+            return Ok(());
+        }
+
+        let call = match fault {
+            Fault::FailWrite | Fault::LoseWrite => "write",
+            Fault::FailSync | Fault::FailSyncDir => "sync",
+            Fault::FailRead | Fault::FlipRead => "read",
+            Fault::FailOpen | Fault::NoSpace => "open",
+            Fault::FailRename => "rename",
+            Fault::FailRemove => "removal",
+        };
+        Err(self.failed(call, path, eio()))
+    }
+
+    /// Puts the error of a call into the trace.
+    pub(super) fn failed(&self, call: &'static str, path: &Path, error: io::Error) -> io::Error {
+        let path = super::text(path).into();
+        self.node.record(TraceEvent::Failed { call, path, error: error.to_string() });
+        error
     }
 }
 
