@@ -6,9 +6,7 @@ mod compiler;
 pub mod patch;
 pub mod planted;
 pub mod programs;
-pub mod refusals;
 pub mod sites;
-pub mod unreached;
 pub mod weave;
 pub mod workshop;
 

@@ -3,29 +3,25 @@
 use std::process::ExitCode;
 
 use ottla_weaver::planted::Bugs;
-use ottla_weaver::refusals::Refusals;
+use ottla_weaver::programs;
 use ottla_weaver::workshop::{Goal, Workshop};
-use ottla_weaver::{programs, unreached};
 
 const USAGE: &str = "\
 Builds ottla and ottla-sim with all planted bugs behind a switch, into target/mutants/bin
 
 Usage: cargo weave [--features LIST] [--check | --test [--no-run] [-- ARGUMENTS]]
-       cargo weave --reached FILE
 
   --features LIST  Features of ottla. --check and --test take those of the last build by default
   --check          Only check that the woven copy compiles
   --test           Run the tests of the simulator and the weaver, on the woven library
   --no-run         Only build these tests
-  -- ARGUMENTS     For the test programs, such as a filter
-  --reached FILE   Build nothing, and name the refusals that runs with OTTLA_MUTANTS_REACHED=FILE have missed";
+  -- ARGUMENTS     For the test programs, such as a filter";
 
 const MISUSED: u8 = 2;
 
 #[derive(Default)]
 struct Arguments {
     features: Option<String>,
-    reached: Option<String>,
     check: bool,
     test: bool,
     no_run: bool,
@@ -58,7 +54,6 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
             "--features" => {
                 arguments.features = Some(words.next().ok_or("--features needs a list")?)
             }
-            "--reached" => arguments.reached = Some(words.next().ok_or("--reached needs a file")?),
             "--check" => arguments.check = true,
             "--test" => arguments.test = true,
             "--no-run" => arguments.no_run = true,
@@ -74,10 +69,6 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
     if arguments.check && arguments.test {
         return Err("--check and --test exclude each other".to_string());
     }
-    let builds = arguments.check || arguments.test || arguments.features.is_some();
-    if builds && arguments.reached.is_some() {
-        return Err("--reached takes no other argument".to_string());
-    }
     if !arguments.test && (arguments.no_run || !arguments.for_tests.is_empty()) {
         return Err("--no-run and arguments for the tests need --test".to_string());
     }
@@ -86,9 +77,6 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
 
 fn run(arguments: &Arguments) -> Result<(), String> {
     let mut workshop = Workshop::open()?;
-    if let Some(path) = &arguments.reached {
-        return check_reached(&workshop, path);
-    }
     let _lock = workshop.lock()?;
 
     if !arguments.check && !arguments.test {
@@ -107,17 +95,5 @@ fn run(arguments: &Arguments) -> Result<(), String> {
     if arguments.test && !arguments.no_run {
         workshop.run_tests(&arguments.for_tests)?;
     }
-    Ok(())
-}
-
-fn check_reached(workshop: &Workshop, path: &str) -> Result<(), String> {
-    // The marks are numbered in the order of the source.
-    if !programs::are_current(workshop)? {
-        return Err("the source has changed since the runs: weave, and repeat them".to_string());
-    }
-
-    let names = Refusals::read(workshop)?.names;
-    let list = workshop.read_text(unreached::LIST)?;
-    println!("{}", unreached::check(&names, &list, &workshop.read_text(path)?)?);
     Ok(())
 }

@@ -10,11 +10,10 @@ use syn::{Block, Signature};
 
 use crate::at_path;
 use crate::patch::{PATCHES_DIR, Patch};
-use crate::refusals::Refusals;
 use crate::weave::{SWITCH, Woven, blamed, weave};
 use crate::workshop::{Build, Goal, Workshop};
 
-/// Lower numbers are for generated changes, or else for the marks of `refusals`.
+/// Lower numbers are for generated changes.
 const FIRST_NUMBER: u32 = 60_001;
 
 /// Each time the compiler refuses, one change at least is taken out; more rounds than this mean
@@ -57,9 +56,9 @@ impl Bugs {
         if errors.is_empty() { Ok(bugs) } else { Err(errors.join("\n")) }
     }
 
-    /// Weaves the bugs and the marks of `refusals` into the copy, and compiles it.
+    /// Weaves the bugs into the copy, and compiles it.
     pub fn compile(&self, workshop: &Workshop, goal: Goal) -> Result<(), String> {
-        let woven = self.weave(workshop, Refusals::read(workshop)?.files)?;
+        let woven = self.weave(workshop, Files::new())?;
         workshop.restore(&woven)?;
 
         match workshop.compile(goal)? {
@@ -68,7 +67,7 @@ impl Bugs {
         }
     }
 
-    /// The same with generated changes in place of the marks. `generated` makes their files, without
+    /// The same with generated changes beside the bugs. `generated` makes their files, without
     /// those that the compiler has refused so far. Returns all that were refused.
     pub fn compile_with(
         &self,

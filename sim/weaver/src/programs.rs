@@ -11,7 +11,7 @@ use crate::planted::Bugs;
 use crate::workshop::{BROKER, Goal, SIMULATOR, Workshop, install, write};
 
 /// What the programs are made of, beside the patches. Plans and the corpus are read at run time.
-const INPUTS: [&str; 9] = [
+const INPUTS: [&str; 8] = [
     ".cargo",
     "Cargo.lock",
     "Cargo.toml",
@@ -20,7 +20,6 @@ const INPUTS: [&str; 9] = [
     ":(exclude)sim/corpus",
     ":(exclude)sim/fields.*",
     ":(exclude)sim/mutants",
-    ":(exclude)sim/unreached.txt",
 ];
 
 /// Weaves all planted bugs, and builds both programs. If that fails, no outdated program is left.

@@ -262,7 +262,7 @@ impl<'ast> Visit<'ast> for Finder<'_> {
     }
 }
 
-pub(crate) fn is_test(attributes: &[Attribute]) -> bool {
+fn is_test(attributes: &[Attribute]) -> bool {
     attributes.iter().any(|attribute| match &attribute.meta {
         Meta::List(list) => list.path.is_ident("cfg") && list.tokens.to_string().contains("test"),
         Meta::Path(path) => path.is_ident("test"),

@@ -6,10 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use ottla_weaver::planted::{Bugs, numbers};
-use ottla_weaver::refusals::Refusals;
+use ottla_weaver::programs;
 use ottla_weaver::weave::{VARIABLE, Woven};
 use ottla_weaver::workshop::{Goal, REPOSITORY_VARIABLE, SIMULATOR, Workshop};
-use ottla_weaver::{programs, unreached};
 
 const ANSWER: &str = "pub fn answer() -> u8 { 1 }";
 const MAIN: &str = r#"
@@ -123,16 +122,6 @@ fn this_repository(name: &str) -> Workshop {
 fn every_planted_bug_of_this_repository_can_be_woven() {
     let bugs = Bugs::read(&this_repository("all")).unwrap_or_else(|why| panic!("{why}"));
     assert!(!bugs.numbers.is_empty());
-}
-
-#[test]
-fn every_unreached_refusal_of_this_repository_exists_and_has_a_reason() {
-    let workshop = this_repository("unreached");
-    let names = Refusals::read(&workshop).unwrap().names;
-    let list = workshop.read_text(unreached::LIST).unwrap();
-
-    let listed = unreached::parse(&names, &list).unwrap_or_else(|why| panic!("{why}"));
-    assert!(listed.len() < names.len());
 }
 
 #[test]
