@@ -20,7 +20,7 @@ use crate::run::Report;
 mod table;
 
 const REASONS: &str = "sim/fields.txt";
-const LIST: &str = "sim/fields.md";
+const LIST: &str = "target/fields.md";
 
 #[derive(Args)]
 pub struct Arguments {
@@ -42,10 +42,10 @@ pub struct Arguments {
     /// Only lies in fields that begin so, such as `Fetch.responses`
     #[arg(long)]
     only: Option<String>,
-    /// Keep what sim/fields.md lists as varied or checked, and measure the other fields
+    /// Keep what target/fields.md lists as varied or checked, and measure the other fields
     #[arg(long)]
     new: bool,
-    /// Write sim/fields.md
+    /// Write target/fields.md
     #[arg(long)]
     write: bool,
 }

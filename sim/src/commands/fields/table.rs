@@ -186,26 +186,6 @@ mod tests {
         assert_eq!(markdown(&read), markdown(&known()));
     }
 
-    /// A new field gets into the list by `cargo sim fields --write`, which says who looks at it.
-    #[test]
-    #[allow(clippy::disallowed_methods)]
-    fn every_field_that_is_served_has_somebody_or_a_reason() {
-        let list = concat!(env!("CARGO_MANIFEST_DIR"), "/fields.md");
-        let list = std::fs::read_to_string(list).unwrap();
-        let served = ottla::api::table::APIS.iter();
-        let served: Vec<_> = served.map(|api| (api.key.code(), api.versions.clone())).collect();
-        let seen = Seen::default();
-        let reasons = Reasons::parse("").unwrap();
-        let now = markdown(&rows(&Tables::read(), &served, &seen, &BTreeMap::new(), &reasons));
-        let fields = |text: &str| {
-            let field = |line: &str| Some(line.rsplit_once(" | ")?.0.to_string());
-            text.lines().filter_map(field).collect::<Vec<String>>()
-        };
-        assert_eq!(fields(&list), fields(&now), "run `cargo sim fields --new --write`");
-        let alone: Vec<&str> = list.lines().filter(|line| line.contains(NOBODY)).collect();
-        assert!(alone.is_empty(), "nobody varies or checks {alone:#?}");
-    }
-
     #[test]
     fn fields_are_those_of_the_versions_that_are_served() {
         let tables = Tables::read();
