@@ -8,14 +8,84 @@
 //! Start at `search`, then read `elections`, a small world. The search needs no scheduler and no
 //! simulated disk, and shares only `sim/invariants` and the random numbers with the random runs.
 //! Only `log`, whose walks need a disk, runs in the simulated world.
+//!
+//! The search takes the cores out of the cluster. They are the types that run in production. Their
+//! drivers are not: the search has small ones of its own, with a list for a log and a set of
+//! messages for a network. Whatever may happen next is an event: a message arrives, a timer fires,
+//! a disk has synced, the power fails with any part of the unsynced records, also between two
+//! effects of one event.
+//!
+//! - `--quorum` has three voters of the metadata quorum (`quorum/raft`). One leader for each epoch,
+//!   and it has all committed records. What is committed is durable on a majority, and never
+//!   changes.
+//! - `--replicas` has two or three replicas of a partition (`partition/replica`), and the decisions
+//!   of the controller about in-sync sets, sessions, controlled shutdowns and leaders. Each replica
+//!   that may be elected has everything that consumers could read. What they read never changes. No
+//!   fenced broker leads or joins, and no proposal waits for ever. Peers tell a leader with old
+//!   metadata that its epoch is over. A follower that holds a commit up leaves the ISR, and each
+//!   response with records lowers its lag.
+//! - `--elections` has the builder of partition changes (`controller/partition_change`), with every
+//!   in-sync set, set of eligible replicas, leader, set of active brokers, minimum and kind of
+//!   election. Only replicas with all committed records stay electable, and none of them is
+//!   forgotten while they are few. One is elected if it can be. An unclean election is asked for,
+//!   or the last resort.
+//! - `--groups` has the group coordinator, and members of both protocols that share two partitions.
+//!   Only the latest owner of a partition can commit it. Offsets stay. The log alone gives the same
+//!   group. From each state the group comes to rest, also without one of its members.
+//! - `--queue` has the window of a share partition on a leader and on its successor, the share
+//!   coordinator, and two members. The invariants of queues, I100 to I107. The pruned log gives the
+//!   same state. From each state the queue drains.
+//! - `--store` has a tiered partition (`remote/reconcile`, `remote/rebuild`, `remote/deletion`),
+//!   with manifests that are put back and unclean elections. No consumer skips a record. An object
+//!   goes only after DeleteRecords or the quarantine.
+//! - `--transactions` has the transaction coordinator, the producer states and verifications of two
+//!   partitions, and producers with one transactional id. An EndTxn decides only its own
+//!   transaction. Each record is appended once, ends as its transaction was decided, and never
+//!   hangs.
+//!
+//! A scope says how much may happen on a path, such as `--replicas
+//! writes=2,crashes=1,lags=1,isr_min=2`. Without one, the usual scopes and those of the planted
+//! bugs share `--minutes 5`. Each of them gets a minimum of states, however slow the machine is:
+//! 1.5 million for `--quorum epochs=3,timeouts=3`. The search goes breadth first. So if an
+//! invariant breaks, or an assertion of a core fails, the events that it prints are the shortest
+//! way to the error.
+//!
+//! In the worlds of the quorum and the replicas each message may be lost or arrive many times, and
+//! a voter may lose its power any number of times, whatever the scope is. With `overtaking=1` an
+//! old request may also arrive after newer ones. Decision 0038 says how the number of states is
+//! kept low, what that assumes, and what these worlds lack.
+//!
+//! Some numbers of a scope add a kind of fault:
+//!
+//! - `--replicas rollbacks=N`: A replica loses synced records.
+//! - `--replicas narrow=1`: One record fills a response, and followers fetch ahead of their syncs.
+//! - `--quorum rollbacks=1`: All lose their power, and one voter returns with an old disk. The wait
+//!   for absent voters never expires.
+//! - `--quorum twins=1`: A second process fetches with the id of a follower. It acknowledges
+//!   records once the leader has heard both.
+//!
+//! To search a scope to its end, run `cargo soak explore --minutes 30 SCOPE`. It prints `all
+//! states` if it got there, and how far the states came: elections won, records committed, epochs
+//! reached. These larger scopes are worth it after a change of a core:
+//!
+//! - `--quorum`: `epochs=2,timeouts=2,writes=1,voter_changes=1`;
+//!   `epochs=2,timeouts=3,voter_changes=1`; `epochs=1,timeouts=1,voter_changes=2`;
+//!   `epochs=3,timeouts=3`.
+//! - `--replicas`: `writes=1,crashes=1,restarts=1,fencings=1,isr_min=2`;
+//!   `writes=1,crashes=1,restarts=1,relaxed=1,isr_min=2`;
+//!   `writes=1,fencings=2,overtaking=1,isr_min=2`;
+//!   `writes=1,crashes=1,lags=1,overtaking=1,isr_min=1`; `writes=2,crashes=1,fencings=1,isr_min=2`;
+//!   `writes=1,crashes=1,fencings=1,lags=1,isr_min=2`.
+//! - `--elections`: `replicas=5`.
 
 #![cfg(madsim)]
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::num::NonZeroU32;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use clap::Args;
+use clap::Parser;
 use ottla_sim_invariants as invariants;
 
 use self::elections::Elections;
@@ -86,7 +156,7 @@ mod transactions;
 mod walk;
 mod walk_command;
 
-#[derive(Args)]
+#[derive(Parser)]
 pub struct Arguments {
     /// Minutes for all scopes together; each usual scope gets its minimum of states in any case
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=100_000))]
@@ -176,29 +246,68 @@ const SCOPES_OF_STORE: [&str; 3] = [
     "writes=3,merges=1,put_backs=1",
 ];
 
-/// A scope to explore: its name, its minimum of states, and how.
-type Task = (String, usize, Box<dyn Fn(Limits) -> Outcome>);
+/// How many states of a world's scopes are searched, however slow the machine is.
+#[derive(Clone, Copy)]
+struct StatesMin {
+    usual: usize,
+    /// For a scope that a planted bug or the command line names. Each bug must show within these.
+    named: usize,
+}
 
+struct Task {
+    /// The arguments that choose its scope.
+    name: String,
+    is_chosen: bool,
+    states_min: usize,
+    search: Box<dyn Fn(Limits) -> Outcome>,
+}
+
+impl Arguments {
+    /// Reads the arguments that a planted bug names, such as `--groups classic=2`.
+    pub fn of_planted_bug(text: &str) -> Result<Arguments, String> {
+        let words = ["explore"].into_iter().chain(text.split_whitespace());
+        let arguments = Arguments::try_parse_from(words).map_err(|error| error.to_string())?;
+        match arguments.has_scope() {
+            true => Ok(arguments),
+            false => Err(format!("`{text}` names no scope")),
+        }
+    }
+
+    pub fn has_scope(&self) -> bool {
+        self.log || self.journal || all_tasks(self).iter().any(|task| task.is_chosen)
+    }
+
+    /// How many states of the chosen scope a search without a scope covers. `None` for walks.
+    pub fn states_covered(&self) -> Option<usize> {
+        let tasks = all_tasks(self);
+        let chosen = tasks.iter().find(|task| task.is_chosen && self.walks.is_none())?;
+        tasks.iter().filter(|task| task.name == chosen.name).map(|task| task.states_min).max()
+    }
+
+    fn seeds(&self) -> Option<Range<u64>> {
+        Some(self.seed..self.seed + u64::from(self.walks?.get()))
+    }
+}
+
+/// Without a scope it takes the usual ones, and those that the `planted` bugs name: what has caught
+/// a planted bug would also catch the same mistake in the real code.
+///
 /// `program` begins the command that repeats a failure.
-pub fn run(arguments: &Arguments, program: &str) -> i32 {
+pub fn run(arguments: &Arguments, planted: &[Arguments], program: &str) -> i32 {
     // The search reports panics itself.
     std::panic::set_hook(Box::new(|_| {}));
-    if let Some(walks) = arguments.walks {
-        return walk_command::run(
-            arguments,
-            program,
-            arguments.seed..arguments.seed + u64::from(walks.get()),
-        );
+    if arguments.walks.is_some() {
+        return walk_command::run(arguments, planted, program);
     }
 
     let ends_at = Instant::now() + Duration::from_secs(arguments.minutes * 60);
-    let tasks = tasks(arguments);
+    let tasks = tasks(arguments, planted);
     let count = tasks.len();
-    for (at, (name, states_min, explore)) in tasks.into_iter().enumerate() {
+    for (at, Task { name, states_min, search, .. }) in tasks.into_iter().enumerate() {
         let begun = Instant::now();
         // What a scope leaves of its share is for those after it.
         let time_max = ends_at.saturating_duration_since(begun) / (count - at) as u32;
-        let outcome = explore(Limits { states_max: arguments.states_max, states_min, time_max });
+        let outcome = search(Limits { states_max: arguments.states_max, states_min, time_max });
         println!("{name}: {}", describe(&outcome, begun.elapsed()));
         if let Some(violation) = outcome.violation {
             print_violation(&violation, program, &name);
@@ -214,44 +323,76 @@ fn print_violation(violation: &Violation, program: &str, arguments: &str) {
     println!("\n{program} explore {arguments}");
 }
 
-fn tasks(arguments: &Arguments) -> Vec<Task> {
-    let Arguments { quorum, replicas, elections, groups, queue, transactions, .. } = *arguments;
-    // The minimums of states take about a minute together. They make a short search the same on every machine.
+fn tasks(arguments: &Arguments, planted: &[Arguments]) -> Vec<Task> {
+    let mut tasks = all_tasks(arguments);
+    if arguments.has_scope() {
+        tasks.retain(|task| task.is_chosen);
+        return tasks;
+    }
+
+    let searches = planted.iter().filter(|bug| bug.walks.is_none());
+    for named in searches.flat_map(all_tasks).filter(|task| task.is_chosen) {
+        match tasks.iter_mut().find(|task| task.name == named.name) {
+            Some(task) => task.states_min = task.states_min.max(named.states_min),
+            None => tasks.push(named),
+        }
+    }
+    tasks
+}
+
+/// The chosen scopes and the usual ones. The minimums of states make a short search the same on
+/// every machine.
+fn all_tasks(arguments: &Arguments) -> Vec<Task> {
+    let Arguments { quorum, replicas, elections, groups, queue, transactions, store, .. } =
+        *arguments;
+    let min = |usual, named| StatesMin { usual, named };
     let worlds = [
-        tasks_of("--elections", elections, (&["replicas=3"], usize::MAX), Elections::new),
-        tasks_of("--transactions", transactions, (&SCOPES_OF_TRANSACTIONS, 50_000), Cluster::new),
-        tasks_of("--store", arguments.store, (&SCOPES_OF_STORE, 25_000), TieredLog::new),
-        tasks_of("--groups", groups, (&SCOPES_OF_GROUPS, 25_000), Group::new),
-        tasks_of("--queue", queue, (&SCOPES_OF_QUEUE, 25_000), Queue::new),
-        tasks_of("--quorum", quorum, (&SCOPES_OF_QUORUM, 100_000), Quorum::new),
-        tasks_of("--quorum", None, (&SCOPES_OF_THREE_ELECTIONS, 1_500_000), Quorum::new),
-        tasks_of("--replicas", replicas, (&SCOPES_OF_REPLICAS, 220_000), Partition::new),
+        tasks_of("--elections", elections, &["replicas=3"], min(usize::MAX, 5000), Elections::new),
+        tasks_of(
+            "--transactions",
+            transactions,
+            &SCOPES_OF_TRANSACTIONS,
+            min(50_000, 3000),
+            Cluster::new,
+        ),
+        tasks_of("--store", store, &SCOPES_OF_STORE, min(25_000, 3000), TieredLog::new),
+        tasks_of("--groups", groups, &SCOPES_OF_GROUPS, min(25_000, 3000), Group::new),
+        tasks_of("--queue", queue, &SCOPES_OF_QUEUE, min(25_000, 3000), Queue::new),
+        tasks_of("--quorum", quorum, &SCOPES_OF_QUORUM, min(100_000, 50_000), Quorum::new),
+        tasks_of("--quorum", None, &SCOPES_OF_THREE_ELECTIONS, min(1_500_000, 0), Quorum::new),
+        tasks_of(
+            "--replicas",
+            replicas,
+            &SCOPES_OF_REPLICAS,
+            min(220_000, 280_000),
+            Partition::new,
+        ),
     ];
-    let (chosen, usual): (Vec<_>, Vec<_>) = worlds.into_iter().unzip();
-    let chosen: Vec<Task> = chosen.into_iter().flatten().collect();
-    if chosen.is_empty() { usual.into_iter().flatten().collect() } else { chosen }
+    worlds.into_iter().flatten().collect()
 }
 
 /// The chosen scope of a world, and its usual ones.
 fn tasks_of<S, W>(
     option: &str,
     chosen: Option<S>,
-    (usual, states_min): (&[&str], usize),
+    usual: &[&str],
+    states_min: StatesMin,
     world: fn(S) -> W,
-) -> (Option<Task>, Vec<Task>)
+) -> Vec<Task>
 where
     S: Copy + std::fmt::Display + std::str::FromStr<Err = String> + 'static,
     W: World + 'static,
 {
-    let task = |scope: S, states_min: usize| -> Task {
-        (
-            format!("{option} {scope}"),
-            states_min,
-            Box::new(move |limits| search(world(scope), limits)),
-        )
+    let task = |scope: S, is_chosen| Task {
+        name: format!("{option} {scope}"),
+        is_chosen,
+        states_min: if is_chosen { states_min.named } else { states_min.usual },
+        search: Box::new(move |limits| search(world(scope), limits)),
     };
+
     let usual = usual.iter().map(|scope| scope.parse().expect("the usual scopes can be read"));
-    (chosen.map(|scope| task(scope, 0)), usual.map(|scope| task(scope, states_min)).collect())
+    let chosen = chosen.map(|scope| task(scope, true));
+    chosen.into_iter().chain(usual.map(|scope| task(scope, false))).collect()
 }
 
 fn describe(outcome: &Outcome, took: Duration) -> String {
@@ -267,4 +408,30 @@ fn describe(outcome: &Outcome, took: Duration) -> String {
     format!(
         "{verdict}: {states} states by {events} events, {depth} deep, in {seconds:.1} s{counts}"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_search_without_a_scope_has_those_of_the_planted_bugs_once() {
+        let planted = [
+            "--groups classic=2,failovers=1",
+            "--groups failovers=1,classic=2",
+            "--quorum epochs=3,timeouts=3",
+            "--queue records=7 --walks 10",
+        ];
+        let planted = planted.map(|text| Arguments::of_planted_bug(text).unwrap());
+        let unscoped = Arguments::parse_from(["explore"]);
+
+        let all = tasks(&unscoped, &planted);
+
+        assert_eq!(all.len(), tasks(&unscoped, &[]).len() + 1);
+        assert_eq!(all.last().unwrap().name, "--groups classic=2,failovers=1");
+        assert_eq!(planted[0].states_covered(), Some(all.last().unwrap().states_min));
+        assert_eq!(planted[2].states_covered(), Some(1_500_000));
+        assert_eq!(planted[3].states_covered(), None);
+        assert!(Arguments::of_planted_bug("--minutes 1").is_err());
+    }
 }

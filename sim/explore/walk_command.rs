@@ -37,11 +37,12 @@ struct Task {
     /// The arguments that choose its scope.
     name: String,
     is_chosen: bool,
+    seeds: Range<u64>,
     walk: Box<dyn Fn(Range<u64>) -> Walks>,
 }
 
-pub fn run(arguments: &Arguments, program: &str, seeds: Range<u64>) -> i32 {
-    for Task { name, walk, .. } in tasks(arguments) {
+pub fn run(arguments: &Arguments, planted: &[Arguments], program: &str) -> i32 {
+    for Task { name, seeds, walk, .. } in with_planted(arguments, planted) {
         let begun = Instant::now();
         let Walks { count, steps, counts_max, violation } = walk(seeds.clone());
 
@@ -63,26 +64,47 @@ pub fn run(arguments: &Arguments, program: &str, seeds: Range<u64>) -> i32 {
     0
 }
 
-/// The chosen scopes, or else the usual ones.
+/// Without a scope, the walks that the planted bugs name are taken, too, and each walk only once.
+fn with_planted(arguments: &Arguments, planted: &[Arguments]) -> Vec<Task> {
+    let mut all = tasks(arguments);
+    if arguments.has_scope() {
+        return all;
+    }
+
+    for named in planted.iter().flat_map(tasks) {
+        let begins_alike =
+            |task: &&mut Task| task.name == named.name && task.seeds.start == named.seeds.start;
+        match all.iter_mut().find(begins_alike) {
+            Some(task) => task.seeds.end = task.seeds.end.max(named.seeds.end),
+            None => all.push(named),
+        }
+    }
+    all
+}
+
+/// The chosen scopes, or else the usual ones. A search has none.
 fn tasks(arguments: &Arguments) -> Vec<Task> {
+    let Some(seeds) = &arguments.seeds() else { return vec![] };
     let worlds = [
-        tasks_of("--transactions", arguments.transactions, TRANSACTIONS, Cluster::new),
-        tasks_of("--store", arguments.store, STORE, TieredLog::new),
-        tasks_of("--groups", arguments.groups, GROUPS, Group::new),
-        tasks_of("--queue", arguments.queue, QUEUE, Queue::new),
-        tasks_of("--quorum", arguments.quorum, QUORUM, Quorum::new),
-        tasks_of("--replicas", arguments.replicas, REPLICAS, Partition::new),
+        tasks_of("--transactions", arguments.transactions, TRANSACTIONS, seeds, Cluster::new),
+        tasks_of("--store", arguments.store, STORE, seeds, TieredLog::new),
+        tasks_of("--groups", arguments.groups, GROUPS, seeds, Group::new),
+        tasks_of("--queue", arguments.queue, QUEUE, seeds, Queue::new),
+        tasks_of("--quorum", arguments.quorum, QUORUM, seeds, Quorum::new),
+        tasks_of("--replicas", arguments.replicas, REPLICAS, seeds, Partition::new),
     ];
 
     let mut tasks: Vec<Task> = worlds.into_iter().flatten().collect();
     tasks.push(Task {
         name: "--log".to_owned(),
         is_chosen: arguments.log,
+        seeds: seeds.clone(),
         walk: Box::new(super::log::walk_all),
     });
     tasks.push(Task {
         name: "--journal".to_owned(),
         is_chosen: arguments.journal,
+        seeds: seeds.clone(),
         walk: Box::new(super::journal::walk_all),
     });
 
@@ -92,7 +114,13 @@ fn tasks(arguments: &Arguments) -> Vec<Task> {
     tasks
 }
 
-fn tasks_of<S, W>(option: &str, chosen: Option<S>, usual: &[&str], world: fn(S) -> W) -> Vec<Task>
+fn tasks_of<S, W>(
+    option: &str,
+    chosen: Option<S>,
+    usual: &[&str],
+    seeds: &Range<u64>,
+    world: fn(S) -> W,
+) -> Vec<Task>
 where
     S: Copy + Display + FromStr<Err = String> + 'static,
     W: World + 'static,
@@ -100,11 +128,33 @@ where
     let task = |scope: S| Task {
         name: format!("{option} {scope}"),
         is_chosen: chosen.is_some(),
+        seeds: seeds.clone(),
         walk: Box::new(move |seeds| walk_all(|| world(scope), seeds)),
     };
 
     match chosen {
         Some(scope) => vec![task(scope)],
         None => usual.iter().map(|scope| task(scope.parse().expect("it is a scope"))).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[test]
+    fn walks_without_a_scope_go_as_far_as_the_planted_bugs_need() {
+        let planted = ["--journal --walks 300", "--journal --walks 1000", "--groups classic=2"];
+        let planted = planted.map(|text| Arguments::of_planted_bug(text).unwrap());
+        let unscoped = Arguments::parse_from(["explore", "--walks", "100"]);
+
+        let all = with_planted(&unscoped, &planted);
+
+        assert_eq!(all.len(), tasks(&unscoped).len());
+        for Task { name, seeds, .. } in all {
+            assert_eq!(seeds, if name == "--journal" { 1..1001 } else { 1..101 }, "{name}");
+        }
     }
 }

@@ -5,10 +5,12 @@
 use clap::{Parser, Subcommand};
 
 use crate::commands::{
-    artifacts, batch, canary, corpus, determinism, drill, fields, files, judge, night, process,
+    artifacts, batch, complain, corpus, determinism, drill, fields, files, judge, night, process,
     replay, run, shrink, stories,
 };
 use crate::invariants::Invariant;
+use crate::plan::draw::stories::STORIES;
+use crate::plan::drills::Drill;
 use crate::plan::fault::Class;
 use crate::{explore, mutants};
 
@@ -31,9 +33,9 @@ enum Verb {
     Plans(batch::Arguments),
     /// Make a failing plan small
     Shrink(shrink::Arguments),
-    /// Run the plans that once failed
+    /// Run all kept plans: those of fixed bugs, those of planted bugs, and the stories
     Corpus(corpus::Arguments),
-    /// Run the failure stories: fixed sequences of faults, aimed at leaders and controllers
+    /// Run only the stories of the corpus, with all clients that their seeds draw
     Stories(stories::Arguments),
     /// Run one drill, or list all of them
     Drill(drill::Arguments),
@@ -41,7 +43,8 @@ enum Verb {
     Files(files::Arguments),
     /// Run each seed in two processes and compare everything that happened
     Determinism(batch::Arguments),
-    /// Run seeds whose disk lies: each must fail, or the alarm is broken
+    /// Another name of `mutants --search --only ack-after-local-append`
+    #[command(hide = true)]
     Canary(batch::Arguments),
     /// Plant bugs in a copy of the broker: each must be caught by the invariant that it names
     Mutants(Box<mutants::command::Arguments>),
@@ -53,7 +56,7 @@ enum Verb {
     Record(super::commands::record::Arguments),
     /// Check what was written down
     Judge(judge::Arguments),
-    /// Show the invariants and the classes of faults
+    /// Show the invariants, the classes of faults, the stories and the drills
     List,
     /// Run one plan and print its report as JSON
     #[command(hide = true)]
@@ -72,14 +75,22 @@ pub fn main() -> i32 {
         Verb::Drill(arguments) => drill::run(&arguments),
         Verb::Files(arguments) => files::run(&arguments),
         Verb::Determinism(arguments) => determinism::compare(&arguments),
-        Verb::Canary(arguments) => canary::run(&arguments),
+        Verb::Canary(arguments) => mutants::command::run_canary(&arguments),
         Verb::Mutants(arguments) => mutants::command::run(&arguments, batch::draw_seed()),
-        Verb::Explore(arguments) => explore::run(&arguments, &artifacts::program()),
+        Verb::Explore(arguments) => run_explore(&arguments),
         Verb::Fields(arguments) => fields::run(&arguments),
         Verb::Record(arguments) => super::commands::record::record(&arguments),
         Verb::Judge(arguments) => judge::judge(&arguments),
         Verb::List => list(),
         Verb::One(arguments) => process::one(&arguments),
+    }
+}
+
+fn run_explore(arguments: &explore::Arguments) -> i32 {
+    let planted = if arguments.has_scope() { Ok(vec![]) } else { mutants::command::scopes() };
+    match planted {
+        Ok(planted) => explore::run(arguments, &planted, &artifacts::program()),
+        Err(error) => complain(&error),
     }
 }
 
@@ -100,6 +111,14 @@ fn list() -> i32 {
     println!("classes of faults");
     for class in Class::ALL {
         println!("  {:<12} {}", format!("{class:?}"), class.describe());
+    }
+    println!("stories");
+    for story in STORIES {
+        println!("  {:<34} {:?}", story.name, story.expectation);
+    }
+    println!("drills");
+    for drill in Drill::ALL {
+        println!("  {:<34} on {}", drill.name(), drill::requirements(*drill));
     }
     0
 }

@@ -12,7 +12,6 @@ use ottla::types::cold::ColdSort;
 
 pub mod artifacts;
 pub mod batch;
-pub mod canary;
 pub mod corpus;
 pub mod determinism;
 pub mod drill;
@@ -54,7 +53,7 @@ pub fn in_parallel<T: Sync, R: Send>(
 }
 
 /// The command line made no sense.
-fn complain(error: &str) -> i32 {
+pub fn complain(error: &str) -> i32 {
     eprintln!("{error}");
     2
 }

@@ -26,7 +26,7 @@ use crate::run::Failure;
 
 pub mod command;
 mod generated;
-mod kept;
+pub mod kept;
 mod planted;
 mod table;
 mod trial;
@@ -370,6 +370,7 @@ mod tests {
             50,
         ];
         assert_eq!(ids, BTreeSet::from(known));
+        assert!(!command::scopes_of(&all).unwrap().is_empty());
         let own = all.iter().filter(|m| m.issue_id.is_none() && !m.harmless).count();
         assert!(own >= 14, "{own} of our own");
         assert!(all.iter().filter(|mutant| mutant.harmless).count() >= 3);

@@ -2,6 +2,18 @@
 //!
 //! A story fixes the faults of the first seconds. The seed still draws the clients, the hardware, the exact
 //! moments, and the faults that follow in a longer run.
+//!
+//! A story names nodes by their roles, and can wait for a milestone (`world/triggers.rs`): an
+//! election, a truncation, a change that is written and not committed. The seed still draws the
+//! clients, the features and the exact moments. Four clusters in ten begin with a story, if the run
+//! lasts 20 s. `cargo sim stories [NAME]` runs them alone, without a store, a queue, streams or
+//! logins of the seed's choice, and fails if in none of a story's runs all its faults struck and it
+//! reached its milestone.
+//!
+//! Two stories, and random faults in some clusters with `min.insync.replicas` above 1, take synced
+//! records from one replica, or its whole directory. It must not be opened while it may be elected
+//! (`DamageReported`), and must be copied again. This is done only in topics that sync each record.
+//! In a relaxed one, crashes of the peers may leave the damaged replica as the only complete one.
 
 use self::Expectation::{Never, Reaches};
 use super::script::Script;
@@ -47,6 +59,25 @@ pub enum Expectation {
 impl Story {
     pub fn plan(&self, seed: u64, lasts_ms: u64) -> Plan {
         self.told_in(Plan::draw_without_story(seed, lasts_ms, self.nodes))
+    }
+
+    /// The story with a few producers and consumers, and no other client but its own.
+    pub fn lean_plan(&self, seed: u64) -> Plan {
+        let mut plan = Plan {
+            peers: vec![],
+            models: vec![],
+            members: vec![],
+            committer: vec![],
+            consumer_members: vec![],
+            transactors: vec![],
+            tables: vec![],
+            audits: 0,
+            ends_early: true,
+            ..Plan::draw_without_story(seed, STORY_MS, self.nodes)
+        };
+        plan.producers.truncate(1);
+        plan.consumers.truncate(2);
+        self.told_in(plan)
     }
 
     pub(super) fn told_in(&self, mut plan: Plan) -> Plan {

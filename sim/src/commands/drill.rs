@@ -102,7 +102,7 @@ fn run_some(drills: &[Drill], seed: u64, arguments: &Arguments) -> Result<Report
     Ok(report)
 }
 
-fn requirements(drill: Drill) -> String {
+pub fn requirements(drill: Drill) -> String {
     let described: Vec<_> = drill.requirements().iter().map(|it| it.describe()).collect();
     if described.is_empty() { "any plan".to_string() } else { described.join(", ") }
 }

@@ -1,5 +1,7 @@
 //! `cargo sim stories`: runs each failure story, and checks that it came about.
 
+use std::ops::Range;
+
 use super::{artifacts, in_parallel, process, run};
 use crate::plan::Plan;
 use crate::plan::draw::stories::{Expectation, STORIES, STORY_MS, Story};
@@ -33,16 +35,24 @@ pub fn run(arguments: &Arguments) -> i32 {
     let name = arguments.name.as_deref().map(|name| if name == RETIRED { SUCCESSOR } else { name });
     let is_wanted = |story: &&Story| name.is_none_or(|name| name == story.name);
     let stories: Vec<&Story> = STORIES.iter().filter(is_wanted).collect();
-    let ended = in_parallel(arguments.jobs, &stories, |story| run_story(story, arguments));
+    let seeds = arguments.seed..arguments.seed.saturating_add(arguments.seeds);
+    let ended = in_parallel(arguments.jobs, &stories, |story| {
+        run_story(story, seeds.clone(), &|seed| story.plan(seed, STORY_MS))
+    });
     ended.into_iter().filter_map(Result::err).min().unwrap_or(0)
 }
 
-/// The error is an exit code.
-fn run_story(story: &Story, arguments: &Arguments) -> Result<(), i32> {
+/// Runs the plans of these seeds, and of further ones until the story has come about. The error is
+/// an exit code.
+pub fn run_story(
+    story: &Story,
+    seeds: Range<u64>,
+    plan_of: &dyn Fn(u64) -> Plan,
+) -> Result<(), i32> {
     let (name, expectation) = (story.name, story.expectation);
     let (mut runs, mut met) = (0, 0);
-    while runs < arguments.seeds || (met == 0 && runs < ATTEMPTS_MAX) {
-        let plan = story.plan(arguments.seed.wrapping_add(runs), STORY_MS);
+    while runs < seeds.end - seeds.start || (met == 0 && runs < ATTEMPTS_MAX) {
+        let plan = plan_of(seeds.start.wrapping_add(runs));
         // The restarts at the end of other runs would reach milestones by themselves.
         let plan = Plan { idles: false, last_stop: false, last_kill: None, drills: vec![], ..plan };
         let dir = artifacts::dir_of(&plan).with_file_name(name);
@@ -57,7 +67,7 @@ fn run_story(story: &Story, arguments: &Arguments) -> Result<(), i32> {
     }
     println!("{name}: {expectation:?} in {met} of {runs} runs");
     if met == 0 {
-        println!("cargo sim stories {name} --seed {}   # it never came about", arguments.seed);
+        println!("cargo sim stories {name} --seed {}   # it never came about", seeds.start);
         return Err(run::exit_code(&[], true));
     }
     Ok(())

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use clap::Args;
+use clap::Parser;
 use ottla_weaver::patch::{PATCHES_DIR, Patch};
 use ottla_weaver::workshop::Workshop;
 use serde::Serialize;
@@ -16,8 +16,9 @@ use super::planted::{Planted, open_workshop};
 use super::table::{Row, Summary};
 use super::trial::{self, Alarm, Effort, Trial};
 use super::{Mutant, Outcome, Share, Verdict, kept, list, share_of};
-use crate::commands::in_parallel;
 use crate::commands::process::Program;
+use crate::commands::{batch, in_parallel};
+use crate::explore;
 use crate::invariants::Kind;
 use crate::plan::Plan;
 
@@ -28,10 +29,13 @@ const MISUSED: i32 = 2;
 const LINES_IF_GOOD: usize = 3;
 const LINE_CHARS_MAX: usize = 300;
 
+/// The planted bug of `cargo sim canary`. Nearly every seed shows it.
+const CANARY: &str = "ack-after-local-append";
+
 /// Seeds whose plans are tried before a refresh gives up.
 const PLANS_TRIED_MAX: usize = 3;
 
-#[derive(Args, Clone)]
+#[derive(Parser, Clone)]
 pub struct Arguments {
     /// Print a table of the planted bugs, and run nothing
     #[arg(long, conflicts_with = "patch")]
@@ -100,6 +104,27 @@ impl Arguments {
         let has_choice = !self.only.is_empty() || self.third.is_some() || self.share.is_some();
         has_choice || !self.generated.is_wanted()
     }
+}
+
+/// `cargo sim canary` is another name of the search for one planted bug.
+pub fn run_canary(batch: &batch::Arguments) -> i32 {
+    if !batch.with.is_empty() || batch.no_budget {
+        eprintln!("a canary has ordinary plans: leave out --with and --no-budget");
+        return MISUSED;
+    }
+    if batch.nodes.is_some() {
+        eprintln!("a canary draws its own number of nodes");
+    }
+
+    let arguments = Arguments {
+        seed: batch.seed,
+        seeds_max: Some(batch.seeds),
+        time: Some(batch.time),
+        jobs: batch.jobs,
+        json: batch.json.clone(),
+        ..Arguments::parse_from(["mutants", "--search", "--only", CANARY])
+    };
+    run(&arguments, batch::draw_seed())
 }
 
 pub fn run(arguments: &Arguments, first_seed: u64) -> i32 {
@@ -214,6 +239,19 @@ pub(super) fn read_all(dir: &Path) -> Result<Vec<Mutant>, String> {
         Mutant::parse(name, text).map_err(|why| format!("{}/{name}.patch: {why}", dir.display()))
     };
     Patch::read_all(dir)?.iter().map(parse).collect()
+}
+
+/// The arguments of `cargo sim explore` that the planted bugs name.
+pub fn scopes() -> Result<Vec<explore::Arguments>, String> {
+    scopes_of(&read_all(Path::new(PATCHES_DIR))?)
+}
+
+pub(super) fn scopes_of(mutants: &[Mutant]) -> Result<Vec<explore::Arguments>, String> {
+    let scope = |mutant: &Mutant| {
+        let parsed = explore::Arguments::of_planted_bug(mutant.explore.as_ref()?);
+        Some(parsed.map_err(|why| format!("{PATCHES_DIR}/{}.patch: {why}", mutant.name)))
+    };
+    mutants.iter().filter_map(scope).collect()
 }
 
 /// The planted bugs run at the same time. A patch from elsewhere is built and run alone.

@@ -21,7 +21,7 @@ use crate::commands::artifacts::{self, PLAN_FILE};
 use crate::commands::process::{self, Program};
 use crate::plan::Plan;
 
-const PLANS_DIR: &str = "sim/mutants/plans";
+pub const PLANS_DIR: &str = "sim/mutants/plans";
 
 /// Seeds for the small things, beginning with the plan's own.
 const VARIATIONS: u64 = 20;
@@ -68,16 +68,19 @@ fn verdict(mutant: &Mutant, program: &Program, plan: &Plan) -> (Verdict, String)
         Err(error) => (mutant.judge_silence(), error),
         Ok(report) => {
             let evidence = report.failure.as_ref().map(|failure| failure.evidence.clone());
-            let verdict = mutant.judge(report.failure.as_ref());
-            // Shrinking, or a new checker, may leave a plan that fails in the same way without the bug.
-            let control = || process::run(plan, None, process::limit_of(plan)).failure;
-            if matches!(verdict, Verdict::Caught(_)) && mutant.judge(control().as_ref()) == verdict
-            {
-                return (Verdict::Green, String::new());
-            }
-            (verdict, evidence.unwrap_or_default())
+            (mutant.judge(report.failure.as_ref()), evidence.unwrap_or_default())
         }
     }
+}
+
+/// Shrinking, or a new checker, may leave a plan that fails in the same way without the bug.
+fn controlled_verdict(mutant: &Mutant, program: &Program, plan: &Plan) -> (Verdict, String) {
+    let (verdict, evidence) = verdict(mutant, program, plan);
+    let control = || process::run(plan, None, process::limit_of(plan)).failure;
+    if matches!(verdict, Verdict::Caught(_)) && mutant.judge(control().as_ref()) == verdict {
+        return (Verdict::Green, String::new());
+    }
+    (verdict, evidence)
 }
 
 /// Runs the variations of the plan until one catches the bug.
@@ -87,7 +90,11 @@ pub fn replay(mutant: &Mutant, program: &Program, kept: &Kept) -> Result<Trial, 
     let (mut alarm, mut seeds, mut seen_by_others) = (None, 0, 0);
     for number in 0..VARIATIONS {
         let plan = variation(&plan, number);
-        let (verdict, evidence) = verdict(mutant, program, &plan);
+        // The plan itself needs no control, because it must pass as a part of the corpus.
+        let (verdict, evidence) = match number {
+            0 => verdict(mutant, program, &plan),
+            _ => controlled_verdict(mutant, program, &plan),
+        };
         seeds += 1;
         if verdict == Verdict::Green {
             continue;
@@ -113,7 +120,7 @@ pub fn keep(
 ) -> Result<u64, String> {
     let catching = |plan: &Plan| {
         let catches = |number: &u64| {
-            let (verdict, _) = verdict(mutant, program, &variation(plan, *number));
+            let (verdict, _) = controlled_verdict(mutant, program, &variation(plan, *number));
             matches!(verdict, Verdict::Caught(_))
         };
         (0..VARIATIONS).filter(catches).take(CATCHING_MIN as usize).count() as u64
@@ -121,6 +128,12 @@ pub fn keep(
     let mut seen = 0;
     let shrunk = shrunk(mutant, program, runs, &whole, jobs).inspect_err(|why| eprintln!("{why}"));
     for plan in shrunk.into_iter().chain([whole]) {
+        // The corpus runs it without the bug, and a shrunk plan may mislead a checker.
+        if process::run(&plan, None, process::limit_of(&plan)).is_bad() {
+            eprintln!("{}: a plan that fails without the bug is not kept", mutant.name);
+            continue;
+        }
+
         seen = catching(&plan);
         if seen >= CATCHING_MIN {
             let kept = Kept { catching: seen, plan: json!(plan) };

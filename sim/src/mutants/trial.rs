@@ -3,13 +3,13 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::path::Path;
-use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use super::{Mutant, Verdict};
 use crate::commands::process::{self, Program};
+use crate::explore;
 use crate::invariants::Kind;
 use crate::plan::Plan;
 
@@ -122,29 +122,22 @@ fn fails_anyway(plan: &Plan) -> bool {
     process::run(plan, None, process::limit_of(plan)).is_bad()
 }
 
-/// Searches all states of a scope, or takes its seeded walks, which leaves nothing to luck.
+/// Searches a scope as far as `cargo sim explore` does, or takes its seeded walks. That command is
+/// also the control: it must find nothing there without the bug.
 pub fn explore(program: &Program, scope: &str, minutes_max: u64) -> Result<Trial, String> {
     let begun = Instant::now();
-    let search = |mut command: Command, limit: &str| -> Result<(bool, String), String> {
-        // The number of walks bounds them, and the sound program takes the same ones.
-        let arguments = match scope.contains("--walks") {
-            true => format!("explore {scope}"),
-            false => format!("explore --minutes {minutes_max} {scope} {limit}"),
-        };
-        let output = command.args(arguments.split_whitespace()).output();
-        let output = output.map_err(|error| format!("no process: {error}"))?;
-        let printed =
-            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        Ok((output.status.code() == Some(Kind::Safety as i32), printed))
-    };
-    let (is_found, evidence) = search(program.command(), "")?;
-    let states = evidence.split(' ').find_map(|word| word.parse::<u64>().ok());
-    let Some(states) = states.filter(|_| is_found) else { return Err(evidence) };
-    // This program has no planted bug, and must get further than that.
-    let sound = Command::new(process::this_program().map_err(|error| error.to_string())?);
-    if let (true, printed) = search(sound, &format!("--states-max {}", 2 * states + 1000))? {
-        return Err(format!("without the bug, too: {printed}"));
+    let mut command = program.command();
+    command.arg("explore").args(scope.split_whitespace());
+    if let Some(states) = explore::Arguments::of_planted_bug(scope)?.states_covered() {
+        command.args(["--minutes", &minutes_max.to_string(), "--states-max", &states.to_string()]);
     }
+
+    let output = command.output().map_err(|error| format!("no process: {error}"))?;
+    let evidence = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    if output.status.code() != Some(Kind::Safety as i32) {
+        return Err(evidence);
+    }
+
     let alarm = Some(Alarm { seed: 0, verdict: Verdict::Caught("explore".to_string()), evidence });
     let core_seconds = begun.elapsed().as_secs_f64();
     Ok(Trial { alarm, seeds: 0, seen_by_others: 0, unsound: 0, core_seconds })
