@@ -3,7 +3,7 @@
 use std::fs;
 
 const MODEL: &str = "docs/durability.md";
-const EXCUSES: &str = "docs/contributing/simulation.md";
+const EXCUSES: &str = "sim/invariants/causes.rs";
 const WORDS_MAX: usize = 1200;
 
 /// The first cell of each row of the first table below `heading`.
@@ -27,8 +27,16 @@ fn the_fault_model_stays_short() {
 #[test]
 fn each_excuse_of_the_simulator_names_one_row_of_the_fault_model() {
     let rows = first_cells(MODEL, "## What is not promised");
-    for named in first_cells(EXCUSES, "### Excuses") {
-        let count = rows.iter().filter(|row| row.starts_with(&named)).count();
+
+    // The header lists the excuses, and each begins with its row in bold letters.
+    let source = fs::read_to_string(EXCUSES).unwrap();
+    let excuses =
+        source.lines().filter_map(|line| line.strip_prefix("//! - **")?.split("**").next());
+    let excuses = Vec::from_iter(excuses);
+    assert!(!excuses.is_empty(), "{EXCUSES} lists no excuse");
+
+    for named in excuses {
+        let count = rows.iter().filter(|row| row.starts_with(named)).count();
         assert_eq!(count, 1, "{EXCUSES}: one row of {MODEL} must begin with `{named}`");
     }
 }

@@ -9,6 +9,16 @@
 //! A copy that was destroyed counts as gone for the rest of the run.
 //!
 //! A plan without a budget gets every permit, and its whole cluster counts as damaged from the start.
+//!
+//! A fault that destroys a copy needs a permit. It is allowed if another node has a complete copy
+//! of the partition, and if most controllers keep their metadata. A single node has only one copy
+//! of everything, so there such faults (changed bits, lost writes, deleted files) happen only in a
+//! tenth of the runs. The affected logs count as damaged, and the usual checks do not apply to
+//! them. But damage below the recovery point must be reported and not truncated (`DamageReported`),
+//! no record may be served that was never sent (`NoFailureWithoutCause`), the rest of the broker
+//! must work, and nothing may panic. A damaged metadata log does not excuse anything else: the
+//! broker may refuse to start, but if it starts, it must not serve older metadata than before
+//! (`SnapshotMatchesLog`), and all other checks apply.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};

@@ -3,6 +3,19 @@
 //! They need nothing but the history, so they also judge one that was recorded from a real process,
 //! of any broker that speaks the protocol. Each takes time in proportion to the history, but for
 //! sorting; only the order of administrators' requests has to be searched for.
+//!
+//! In a cluster or a relaxed topic, a power loss (but not kill -9) may remove records with acks=1,
+//! unless a consumer has read them. If such a batch may have been sent twice, its offset sets no
+//! order for other batches: a later copy may have landed there. With acks=0, only the order and the
+//! integrity of the records are guaranteed. A batch of a producer without idempotence may be stored
+//! as often as it was sent, but not more. If records were deleted, the broker may forget their
+//! producer. Then a repeated batch after a restart is a new one.
+//!
+//! The state checkers see all nodes at once: what one says to be committed must be on the disks of
+//! those that make it so, at that moment. Clients do not know more than a client of a real cluster:
+//! a node may answer from old metadata, and the next leader may still have records that the last
+//! one has deleted, as in Kafka. A recorded history has no causes. There `--excuse stale-metadata`,
+//! `--excuse cut-off` and `--leaders-change` excuse the same from its start to its end.
 
 use std::collections::BTreeSet;
 

@@ -6,6 +6,34 @@
 //! broker, so this holds under any number of faults.
 //!
 //! Probes say only what was written and committed (`ledger`). They never justify a removal.
+//!
+//! A budget allows only the faults that the design expects to survive. `LastCopyKept` needs none,
+//! because it holds only the broker's own acts against it. The simulated disk reports each call
+//! that removes, renames, truncates or overwrites a segment, and the store each change of a
+//! manifest or of its objects. Each committed record that was intact there must still be intact in
+//! a partition's directory on some node, or in a live segment of the manifest. Only an operator
+//! reads a `-stray` directory, so it counts only for a damaged log that could not be opened.
+//!
+//! The checker reads the requests from the options of the plan and from the wire. These records may
+//! go:
+//!
+//! - `retention.ms`, `retention.bytes`: those that are older by their own timestamps, or have so
+//!   many bytes after them.
+//! - `cleanup.policy=compact`: all but the latest committed value of each key.
+//! - DeleteRecords, DeleteTopics: those that the request names.
+//! - `remote.log.delete.on.disable`: those in the store, and on a replica those that the store and
+//!   another replica have dropped.
+//! - A reassignment: those of a removed replica, if an unfenced replica that stayed had written
+//!   them. That one may be damaged.
+//! - `unclean.leader.election.enable`, an unclean ElectLeaders: those of earlier leader epochs.
+//! - `flush.messages` above 1: any, after a power loss or a failed sync.
+//!
+//! `docs/durability.md` has the cases in which the rule cannot hold. `check/last_copy/limits.rs`
+//! recognizes them, and `--json` counts them under `coverage`. The metadata log, the pruning of
+//! share states and restore points have invariants of their own. Drills are not checked.
+//!
+//! Every run is checked. One with a budget reports a violation at its end, because the other
+//! invariants name a cause more exactly.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

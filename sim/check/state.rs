@@ -4,6 +4,11 @@
 //! word is sent to the checkers that it concerns. They know what was written, from the files alone
 //! (`batches`), and derive the rest from that. A checker looks at what changed, never at all there
 //! is; `finish` looks at everything once more when a run is over.
+//!
+//! The broker reports events (`src/base/env/probe.rs`), and the checkers do not trust them. They
+//! compare each event at once with the page cache, with what would survive a power loss, and with
+//! all earlier events. A checker looks only at the changes, so that the cost of a run grows only
+//! with the written records. At the end `StateChecker::finish` checks everything once more.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

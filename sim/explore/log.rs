@@ -3,6 +3,17 @@
 //! There is no network and no request, so a step costs little, and crashes meet the short moments
 //! inside a truncation, a deletion or a compaction. `owner` does to the log what a broker does,
 //! `list` knows what the log must hold, and `comparison` reads it back.
+//!
+//! `cargo sim explore --log --walks 1000` runs one real `Log` on the simulated disk, without a
+//! network. A walk appends, flushes, writes checkpoints, truncates, deletes, compacts and stops,
+//! through 30 lives that each end with a kill or a power loss at a random moment. Some lives leave
+//! a producer snapshot within a segment corrupt or missing, or all indexes removed. After each step
+//! the offsets, leader epochs and producers are compared with a list of all batches. Some steps
+//! also read the records back, with both isolation levels and by time. A violation is printed with
+//! its last 60 steps.
+//!
+//! These walks are among the usual ones. Their disk never fails, they never empty a log to begin at
+//! another offset, and the checkpoint files of the log directory are not real.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -4,6 +4,14 @@
 //! Requests, the questions of the partitions to the coordinator, and markers arrive in any order. What must
 //! hold: a request decides only the transaction that it was sent for, each record ends as its transaction
 //! was decided, and no record is left in a transaction that nobody will end.
+//!
+//! Before transaction version 2 all transactions of a producer have one epoch, so an EndTxn that
+//! arrives late decides the next one (KAFKA-17754). No broker can prevent that. The search finds it
+//! for versions 0 and 1, and shows that no order of events does it under version 2, for two
+//! producers, two transactions and one repeated EndTxn, without timeouts or failovers (the test in
+//! `explore/transactions.rs`). With the rule taken out it finds it there, too (`cargo sim mutants
+//! --only late-end-decides-next`). Simulated producers of the older versions avoid the hole: they
+//! take a new epoch after each request whose outcome they do not know.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,6 +2,64 @@
 //!
 //! It knows only the entries of the history, so a saved history is judged as its run was. That of a single node or
 //! of real processes has none of these entries. All times are nanoseconds of the history.
+//!
+//! An excuse lets a run pass although a promise was broken. Each one belongs to a row of the fault
+//! model in `docs/durability.md`, whose first words the list below quotes. `tests/fault_model.rs`
+//! fails if there is no such row.
+//!
+//! In a simulated cluster the history names the `node` of each response. It also has the commits of
+//! the metadata, the elections, and when each node started and published. Only such a cause excuses
+//! a response, except where the list says "in the run".
+//!
+//! - **A node has not yet heard**. Excused: An old end, OFFSET_OUT_OF_RANGE, a search by time that
+//!   finds nothing; old offsets, a missing group, a second owner, a fenced instance. Cause: This
+//!   node had not heard of the partition's latest election, or has restarted meanwhile.
+//! - **A node has not yet heard**. Excused: A lower high watermark in a fetch, a lower start,
+//!   deleted records. Cause: This node follows, or the higher one is of another term: another
+//!   leader epoch or process.
+//! - **A node has not yet heard**. Excused: An old description, a deleted topic that is served.
+//!   Cause: This node had not published that change.
+//! - **A node has not yet heard**. Excused: A response during the pause of a quota. Cause: This
+//!   node had not published the latest change of quotas when the pause began.
+//! - **A node has not yet heard**. Excused: A search of the console that misses a record. Cause:
+//!   The record came after an election that a former leader had not heard of.
+//! - **A node has not yet heard**. Excused: A replica that misses a tombstone. Cause: It is new, or
+//!   a node has compacted without knowing that it is out of sync.
+//! - **An administrator's request is retried**. Excused: A change that takes effect twice, or finds
+//!   itself. Cause: Meanwhile this node lost a connection, or the controller changed.
+//! - **`acks=0`, or `acks=1`**. Excused: A lost batch with acks=1 that nobody saw committed. Cause:
+//!   A term ended, or a node of the cluster lost its power or a sync in the run.
+//! - **`flush.messages` above 1**. Excused: A lost batch that was not synced. Cause: A power loss
+//!   or a failed sync in the run.
+//! - **A clock jumps, or the leader changes**. Excused: A LogAppendTime that falls. Cause: A clock
+//!   jumped in the run, or a term ended.
+//! - **A tiered log's leader restarts**. Excused: A lower start than a fetch has named. Cause: The
+//!   manifest did not have the higher one.
+//! - **Several replicas of a partition, or its only one**. Excused: What a damaged log lacks.
+//!   Cause: The budget has permitted the fault.
+//! - **A reassignment leaves only damaged replicas**. Excused: The last copy on a removed replica.
+//!   Cause: An unfenced replica that stayed had written those records.
+//! - **After a crash, a batch above**. Excused: A last copy behind a torn end. Cause: No checkpoint
+//!   had reached the damage.
+//! - **A replica loses its end**. Excused: A last copy that a follower truncates. Cause: Its leader
+//!   had lost those records without a trace.
+//! - **A segment vanishes with its indexes**. Excused: A last copy below a follower's new start.
+//!   Cause: The leader's first segment had vanished.
+//! - **`log-start-offset-checkpoint` is missing**. Excused: The answers after that start, in the
+//!   sweep. Cause: The file was removed or emptied.
+//!
+//! Three things are no excuses, because Kafka's protocol specifies them:
+//!
+//! - A client may have to retry after a retriable error. Even without faults, each node of a
+//!   cluster learns of a new topic at its own time, and the restarted leader of a relaxed tiered
+//!   topic first reads the manifest.
+//! - A static member is fenced if its instance had an earlier process, or a join without a response
+//!   (KIP-345).
+//! - A write that has failed may be in the log. So after a disk error, a coordinator is compared
+//!   with its log only when all of that is committed.
+//!
+//! `cargo sim run` prints how many cases each rule has judged and excused in clusters with faults
+//! (`invariants/cases.rs`). A batch of 300 seeds or more fails if one has judged none.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

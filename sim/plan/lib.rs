@@ -8,6 +8,71 @@
 //! Start at [`Plan`]. `draw` makes one from a seed, `fault` lists what can go wrong, `clients` has
 //! the common clients, and `drills` chooses how the run ends. Most other files hold the part of one
 //! feature. Plans are kept for years, so a new field needs a default.
+//!
+//! Old plans remain valid when the format changes: a new field gets `#[serde(default)]` with a
+//! default that keeps the old behaviour. If this is impossible, `plan::FORMAT` is raised, and
+//! `plan/convert.rs` converts the previous format. Older plans are rejected. Unknown fields are
+//! ignored, and `--plan` warns of them.
+//!
+//! # What a seed draws
+//!
+//! Two seeds in three draw a small world (`plan/draw/small.rs`). It has three nodes, one partition,
+//! at most one feature (or a backup with transactions), and sessions of 0.9 s. A short fault
+//! strikes about every second, and a kill may follow at a step of the failover. Its run ends
+//! without the wait for background work. A batch with `--nodes`, `--with` or a `--time` below 5 has
+//! no small worlds. One in seven of these seeds draws a plan without a budget instead. The other
+//! seeds draw a large plan:
+//!
+//! - 6 in 10: a cluster of three or five nodes; four of ten clusters begin with a story.
+//! - 3 to 7 in 10, each: `tiers`, `backup`, `logins`, `queues`, `streams`, `transactions`,
+//!   `groups`, `compaction`, `monitoring`, `schemas`. `--with` asks for them.
+//! - 1 in 10: all of these at once, in a cluster.
+//! - 1 in 20: three brokers, each of which is deposed while its reads, syncs or threads wait
+//!   (`plan/draw/interruptions.rs`).
+//! - 1 in 28: one node on which a few reads hang, while retention and compaction take their
+//!   segments (`plan/draw/overtaken_reads.rs`).
+//! - 1 in 10: if it has faults that all heal, and no logins: the proxy of `ottla chaos` before the
+//!   applications, so that the invariants judge its faults (`run/proxy.rs`).
+//! - 1 in 8 without a story: production's timeouts, segment sizes and safeguards.
+//! - 1 in 4: an idle end, for the checks of background work, leaks and the store's garbage.
+//! - 1 in 22: no budget: any file and any disk of three brokers may be lost. `--no-budget` asks for
+//!   these.
+//! - 1 in 16: no faults, and many drills.
+//!
+//! Numbers and switches are also drawn from the broker's table of options (`plan/draw/options.rs`).
+//! A small world gets values that no client may notice. In a plan without a budget, one broker gets
+//! 0, -1 and the ends of each range. That file lists the options that are left out, with the
+//! reasons.
+//!
+//! Simulated records are few and small, so plans also shrink the bounds on one step of long work
+//! (`src/base/types/bound.rs`), slow down other threads, and strike between two steps. A batch
+//! names each bound that it did not reach, and each kind of work that it did not interrupt. That
+//! fails a batch with 1,000 large plans, unless `--nodes`, `--with` or a `--time` below 20 rules
+//! out the plans that aim at them.
+//!
+//! A test over drawn plans demands that each feature meets a cluster with faults in a fifth of the
+//! large plans, and each pair in a twentieth. A batch prints these counts, and its simulated
+//! seconds under faults for each CPU second.
+//!
+//! `log.dir.impaired.ms`, `broker.silence.timeout.ms`, `controller.quorum.restart.wait.ms` and
+//! `log.scrub.interval.ms` are 0 unless a plan sets them, because drills and `cargo sim stories`
+//! count on slow failovers. Seven in ten drawn plans do. Their writes take time, and half of them
+//! have no `syncfs` (`world/disk/device.rs`).
+//!
+//! A plan has a list of nodes, each with its roles, rack, hardware and options, and options that
+//! all of them share. `--nodes N` asks for clusters of one size. Roles are combined or split,
+//! topics have one to five replicas, and `min.insync.replicas` may be all of them. An administrator
+//! moves partitions to other brokers, takes moves back and asks for elections
+//! (`workload/mover.rs`). In some small worlds the code of `ottla cluster reassign`, `balance`,
+//! `moves` and `decommission` does that, also for the coordinators' logs. Such a command may be
+//! interrupted, but if it succeeds, its moves must be complete. If `can-stop` passes while the
+//! metadata stands still, no partition may need that broker for its minimum ISR. A quarter of all
+//! plans, also of single nodes, have two log directories, between which replicas move, also those
+//! of compacted and of internal topics. Between nodes the network falls apart in the shapes that
+//! break quorums (`plan/draw/partitions.rs`): one node is cut off, two halves, halves that meet in
+//! one node, a ring in which all majorities differ, one direction only; for everything or for what
+//! controllers say to each other. Links between nodes also become slow, and their connects hang.
+//! Several nodes lose their power at the same moment, or are restarted in turn.
 
 #![cfg(madsim)]
 

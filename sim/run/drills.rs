@@ -2,6 +2,19 @@
 //!
 //! Under random faults nearly any delay or refusal has an excuse. Here none has. The drills come at the end of a
 //! run, so the cluster has a past, and the state checkers still watch.
+//!
+//! `cargo sim drill --all` runs each drill once, and so does CI. One large plan in 16 has no
+//! faults, and instead all drills that fit one node, or 12 on a cluster. Those that look for lost
+//! records come first. With `--with`, and in runs of more than 60 s, no seed has drills alone.
+//!
+//! `plan/drills/table.rs` has one row for each drill: its name, what it requires of a plan, and its
+//! function. `cargo sim drill NAME` runs one on the first seed whose plan meets the requirements;
+//! `--seeds`, `--seed` and `--nodes` choose others, and `--save-plan FILE` keeps the plan.
+//!
+//! A planned drill is skipped if the plan does not meet its requirements, if the faults destroyed
+//! data, or if the drill finds the cluster unfit and calls `skip`. Runs and batches print each
+//! skipped drill with the reason, and `--json` has them under `drills`. `cargo sim drill` exits
+//! with 24 if every seed skipped the drill.
 
 use std::fmt::Debug;
 use std::ops::Range;

@@ -5,6 +5,17 @@
 //! 3. In a cluster every question is answered in the end, also after the damaged node has died.
 //!
 //! The sweep fails if the node has a file that `FileKind` does not know, or lacks a usual kind.
+//!
+//! The sweep gives a file of each kind a flipped bit, a bad sector or zeros, shortens it, or
+//! removes it. It does so after a stop, after a crash and while the node runs, on a single node and
+//! on the leader in a cluster of three. `--seed` chooses other files and places. Clients must get
+//! the same answers as before, or the node must have named the file. A cluster must answer
+//! everything, also after the damaged node has died. Only a start with a missing or empty
+//! `log-start-offset-checkpoint` is not judged.
+//!
+//! A file that `FileKind` in `src/storage/directory/file_kinds.rs` does not know fails the sweep,
+//! and so does a usual kind that the node lacks. `ci/operations/test_damaged_files.py` reads the
+//! same table, and damages the files of real processes.
 
 use std::io;
 use std::ops::Range;

@@ -3,6 +3,26 @@
 //!
 //! The earlier faults are healed first. Then a client changes the metadata and writes with acks=all, round after
 //! round, while the clients of the plan go on. Each of its operations has a time limit.
+//!
+//! The limit depends on what is wrong with the node:
+//!
+//! - It is killed, frozen, or cut off from the other nodes: `broker.session.timeout.ms` + 15 s.
+//! - It has a full disk, or one where another program takes every free byte: the same. Without
+//!   `log.dir.impaired.ms`: 1.5 × `replica.lag.time.max.ms` + 15 s, and partitions that it leads
+//!   are excused.
+//! - It has a directory whose syncs take 2 s, or hang, for the whole run: the same. After 6 s its
+//!   replicas are out of the ISR and writes are quick; those of its other directory stay. If all
+//!   nodes are slow, none leaves.
+//! - It is cut off from the controllers alone: the same. It finds out that it leads no more
+//!   (`DeposedLeaderStops`), as must a node with a sick disk. One that is cut off from all must
+//!   refuse records.
+//! - It pauses for a second, again and again: nobody is fenced.
+//! - It has corrupt batches in two partitions that get a new replica: as for a killed node. In one,
+//!   each batch is intact on some replica: all replicas must become whole, and the median write to
+//!   another topic takes under 0.5 s.
+//!
+//! Some small worlds end with a node that is cut off or has a hanging disk, and half of those have
+//! no silence timeout.
 
 use std::sync::Arc;
 use std::time::Duration;

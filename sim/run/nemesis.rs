@@ -3,6 +3,37 @@
 //! A fault strikes at its time, or at the first sensitive moment after it; what destroys a copy
 //! asks the budget before. Nothing here is left to chance but what a fault draws from its own
 //! stream.
+//!
+//! A fault in a plan has an `id`, and its random values come from a stream with this name. So if
+//! some faults are removed from a plan, the others do not change. A fault with a `trigger` waits
+//! until the broker is in a certain state (unsynced bytes, a sync, a recovery, a rename, the
+//! replacement of a small file or of compacted segments), or for a milestone. It is dropped if that
+//! never happens.
+//!
+//! Four in ten plans with random faults have late tasks, and four in ten have echoes. Neither fault
+//! knows of any feature, so new code meets both.
+//!
+//! - `late_tasks`: On each node, three in ten kinds of tasks wait for up to 200 ms before one poll
+//!   in twenty (`world/lateness.rs`). The rules about times count from the end of the last delay.
+//! - `echo`: A node gets a request again on a new connection, up to 10 s later, also after a
+//!   restart of either side. The requests of clients and of other nodes are echoed, and those of
+//!   rare APIs most often.
+//!
+//! An echo does not log in, so a listener with logins closes its connection.
+//!
+//! Two more faults copy requests, in many plans that have the clients for them. The response to
+//! such a copy must have an error for the whole request, or for each of its items. If the copy has
+//! an effect all the same, the checkers of the original's client notice that.
+//!
+//! - `stale_clients`: A member or a transactional producer goes on with an earlier epoch, as soon
+//!   as its coordinator has shown that it stored a later one. `run/nemesis/stale.rs` says for each
+//!   API which epochs are fenced.
+//! - `one_right_less`: A request of any client or node also comes from a user who lacks one of the
+//!   rights in its row of `src/broker/api/table.rs`. The fault needs a plan with logins.
+//!   `run/nemesis/rights.rs` lists the exceptions, such as requests within a fetch session.
+//!
+//! The test in `run/nemesis/tests.rs` runs the faults of a cluster against a number that a majority
+//! keeps on its disks, as the smallest thing that needs a cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -7,6 +7,72 @@
 //! Start at [`Role`] and [`run_client`], then read `produce` and `consume`. [`Workload`] is what
 //! the clients of a run share. They judge responses by the models of `sim/invariants`, and learn of
 //! the brokers' insides only through [`Harness`]: this crate must not depend on `sim/check`.
+//!
+//! The clients, and what is special about each:
+//!
+//! - producers: idempotent or not, acks 0, 1 or all, up to five requests on their way, with retries
+//!   or without, several partitions in a request, all codecs, records without key or value, batches
+//!   that are too large, batches sent once more byte by byte;
+//! - consumers: with fetch sessions or without, patient or not, that seek, restart, or follow to
+//!   the end;
+//! - administrators, several on the same names: create, delete, create again, grow, configure,
+//!   delete records, describe;
+//! - models: clients that have their topics for themselves, so they know every correct response.
+//!   They use every version of the protocol, send invalid batches, and compare whole responses, so
+//!   that a wrong field anywhere breaks `AnswersMatchModel`;
+//! - in some clusters, one that takes their votes from controllers, while others get an empty disk:
+//!   they ask for a vote again by themselves;
+//! - tables: clients that write values and tombstones to compacted topics of their own, and must
+//!   find the latest value of each key when they read from the start;
+//! - members of two groups: in one they share out the partitions, eagerly or cooperatively, in the
+//!   other the coordinator does (KIP-848), for members of both protocols. Static ones also restart
+//!   with the other protocol. A member with a regular expression stays after the faults until every
+//!   topic that matches is assigned;
+//! - a committer without membership, who also resets and deletes offsets, and deletes its group. It
+//!   commits in transactions, too, and changes the same offset while they are open;
+//! - a Streams application: members in up to three processes, and an operator who deletes its
+//!   topics. Plans without share or streams clients begin with the feature levels of Kafka 4.1, as
+//!   an upgraded cluster has them;
+//! - a queue: members of a share group accept, release, reject and renew, and make mistakes, while
+//!   an operator writes, aborts, deletes and resets. `invariants/queues` follows each offset, by
+//!   the probes of the leaders and the responses to the members;
+//! - beside most queues, the library's own consumers (`workload/library.rs`): a plain one, a group,
+//!   and two share groups under a quota, with the queue's tiers. They finish each record at once,
+//!   cancel polls, and are replaced. Some records reach them by a redrive that is interrupted;
+//! - tenants: they log in by SCRAM at a listener of their own, and use one topic while an
+//!   administrator changes their passwords, ACLs and quotas. In most of these plans the nodes and
+//!   the ordinary clients log in, too, with sessions of 4 to 10 s and the fewest rights
+//!   (`workload/accounts.rs`), and the brokers disagree about their listener. One client then
+//!   exceeds its quotas of bytes (`workload/metered.rs`). Other clients are super users. TLS is
+//!   below `Env`, so only real processes test it;
+//! - transactional producers (`workload/transact.rs`): of both transaction versions, some with the
+//!   same transactional id, so that they fence each other. They write into several partitions,
+//!   commit, abort, restart without knowing what became of a commit, and leave transactions open
+//!   until they time out. Others copy what is committed, and commit their offsets with the copies.
+//!   They fence each other by their transactional id, or only as members of a group (KIP-447).
+//!   Under version 2 a Produce and an EndTxn may arrive once more during the next transaction. The
+//!   topics may be compacted, and aborted records then have the keys of committed ones. Two readers
+//!   look on, one of committed records and one of all. The transactions may also put and delete
+//!   keys in one shared partition that is compacted, has retention, or both, with more keys than
+//!   the cleaner's map has room for. Each producer has API versions of its own. In three runs of
+//!   ten, these and the idempotent producers begin a few epochs before their last one;
+//! - a monitor (`workload/monitor.rs`): it probes readiness, scrapes, loads the console's pages,
+//!   searches a topic of its own, and writes to it whenever health names no trouble. A request
+//!   without a response is excused: no node can tell a slow link from a broken one. After the
+//!   faults, all brokers must respond. In half of these plans the nodes also reload their options;
+//! - clients of the schema registry (`workload/schemas.rs`): through HTTP on any broker they change
+//!   and read a few subjects at once, look ids up, and write to a topic that validates.
+//!   `invariants/subjects.rs` searches for an order of their calls. A restored cluster must repeat
+//!   none of their ids;
+//! - an auditor (`workload/auditor.rs`): at random moments it has each coordinator describe its
+//!   groups, offsets, transactions and share states. A replay of that node's log, as compaction has
+//!   left it, must say the same (`CoordinatorMatchesLog`);
+//! - misbehaving peers: random bytes, wrong lengths, half a request, a large request that stalls,
+//!   idle connections, large responses that are not read, and connections that are half closed
+//!   after the last request. Some topics have retention, are stamped by the broker, or recompressed
+//!   by it; some brokers forget producers within seconds. In runs with a cleaner, topics also get
+//!   options that their `cleanup.policy` must ignore. In one run of seven all topics are relaxed.
+//!   Then there is no power loss, and all records must be kept anyway.
 
 #![cfg(madsim)]
 

@@ -3,6 +3,17 @@
 //! A command may fail, or be interrupted at any step. But if it would exit with 0, its work must be
 //! done, at once and after all faults (`DescriptionsMatchCluster`). Each command gets a resource of
 //! its own, so no late request of another one can undo that work.
+//!
+//! In four of ten small worlds without a feature, an operator runs the code of the commands during
+//! the faults. The commands change topics, options, ACLs, quotas, users, groups, transactions and
+//! schemas, and one in four is interrupted. If a command succeeds, its work must be done when it
+//! ends, and still after all faults. Voters are removed and added by their commands in these plans,
+//! too. A test fails when `src/admin` gets an operation that no workload calls.
+//!
+//! The operator also makes mistakes that must be refused: it gives a voter the address of another
+//! node, aborts by offset a transaction that does not hang, and redrives a record that was never
+//! committed. Unclean elections and the removal of a broker that still has replicas may cost
+//! records, so only plans without a budget draw them.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

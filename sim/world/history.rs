@@ -14,6 +14,16 @@
 //! acknowledgement is unknown, above all a lost connection, REQUEST_TIMED_OUT,
 //! NOT_LEADER_OR_FOLLOWER, KAFKA_STORAGE_ERROR and UNKNOWN_SERVER_ERROR. Administrators' requests
 //! are never sent twice, so that theirs is the fate of one request.
+//!
+//! - **Real time.** The first entry of an operation is written before the request is sent, the
+//!   second after the response was received, both under one lock. So if `produced` comes before
+//!   another client's `produce`, the first operation had ended before the second began. For reads,
+//!   `asked` is the time of the request.
+//! - **A record is a number**: a hash of its key, value, headers and time. No two records of a run
+//!   are the same. So the number identifies the sender, and a record with a changed byte has a
+//!   number that nobody sent.
+//! - **Exceptions** for a topic are in an `expect` entry before its first use: whether retention,
+//!   deletions or the broker's clock may change its records, and the largest batch.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};

@@ -4,6 +4,11 @@
 //!
 //! Who leads and who is in sync is what the metadata log says, whatever the leader believes. The
 //! metadata log itself is committed by a majority of its voters (`CommittedMetadataKept`).
+//!
+//! A replica may cut off a committed record in one case: it is neither in sync nor eligible, does
+//! not know of the commit, and still follows a leader of an earlier epoch, which lacks the record
+//! (`TruncationKeepsCommitted`). What retention had deleted on such a replica does not count as cut
+//! off.
 
 use super::committed_log::CommittedLog;
 use super::compacted_logs::topic_option;

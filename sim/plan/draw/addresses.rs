@@ -3,6 +3,13 @@
 //!
 //! Some plans have only these, one after the other, and restarts. Then no broker that runs may be fenced
 //! (`check/addresses.rs`). Other plans get them beside their other faults, and at the ports of controllers, too.
+//!
+//! Some clusters have faults of addresses between their nodes. An address refuses connections, as a
+//! dead proxy before a healthy node does. Or it leads to another node, also after two nodes have
+//! restarted with each other's addresses. Or a twin runs: a second process with the options of a
+//! broker that is no controller. In plans that have only such faults and restarts, no running
+//! broker may be fenced or replaced, and the twin must give up (`HealthyBrokerKept`). A connection
+//! to the wrong node outlives its fault, so replication that stays stuck breaks `ServesOnceHealed`.
 
 use crate::plan::fault::{Class, Fault, PlannedFault, ReplicatedLog, Roles};
 use crate::plan::features::Feature;

@@ -4,6 +4,21 @@
 //! crashes alone do. Rates and lengths are drawn anew for each run, over orders of magnitude. Where
 //! a node is easily hurt faults weigh more: about half of those that may wait for such a moment
 //! do, which is ten times their share where a tenth of the time is sensitive.
+//!
+//! In four runs of five the faults come in waves of 20 to 60 s, with 15 s between them. Without
+//! such pauses long faults add up, and a cluster acknowledges hardly any record that could be
+//! checked.
+//!
+//! Nearly all syncs are those of appends, so a fault at a random moment hardly ever meets a
+//! truncation, a move, or the start that completes one. Every fifth seed therefore has additional
+//! faults that wait for a rare step (`world/disk/steps.rs`). A step is a sync with the changes of
+//! its directory before it, and the more often a kind of step has occurred, the less likely it is
+//! struck. These faults come in pairs: the second often meets the start that cleans up after the
+//! first.
+//!
+//! One run in five has faults around retries. The first one loses the response to a request that
+//! changes something. The second one strikes when a node receives such a request again
+//! (`run/traffic.rs`), in half of the cases while its disk stalls.
 
 use std::ops::Range;
 use std::time::Duration;

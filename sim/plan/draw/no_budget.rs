@@ -2,6 +2,20 @@
 //!
 //! Nothing has to be served after that, so the run is checked for safety alone (`LastCopyKept`). The
 //! plans are small, because a loss needs several faults that meet in the same records.
+//!
+//! A plan without a budget has three brokers, four partitions, and one controller that keeps its
+//! disk. Beside crashes and pauses it draws one or more of these:
+//!
+//! - Segments of running brokers get flipped bits, bad sectors and zeros, several at a time.
+//! - Files of any usual kind are damaged, shortened or removed while their broker is down.
+//! - Moves are started, replaced and cancelled while brokers are down and disks are lost.
+//!
+//! If a topic is tiered, its objects are also corrupted, shortened or removed, while a consumer
+//! reads it again and again. Local retention may rely on such an object. Manifests are hit, too,
+//! and their segments must stay listed.
+//!
+//! Nothing has to be served after that. The run fails if a last copy is destroyed, a broker panics,
+//! or a consumer gets a record that nobody sent.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,5 +1,10 @@
 //! Plans in which one node does not keep what it has acknowledged: its disk goes back, or its own options relax
 //! its syncs. Every topic needs two replicas for a write, so no record may be lost.
+//!
+//! A quarter of the cluster plans without a story have one unreliable node. Its disk goes back to a
+//! snapshot, ignores syncs or comes back empty (`run/nemesis/rollback.rs`), or its own options turn
+//! syncs off. Every topic needs two replicas for a write there, so no record may be lost. The
+//! stories `old_disk_*` and `one_broker_does_not_sync` aim the same at leaders.
 
 use super::faults;
 use crate::plan::Plan;

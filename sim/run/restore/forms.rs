@@ -2,6 +2,17 @@
 //!
 //! The history has judged the restore of the whole cluster. Each other form that succeeds must give
 //! the same committed records, but for those that it has reported as missing.
+//!
+//! The forms, and what may differ in each:
+//!
+//! - One topic into the running cluster, while its nodes crash. The offsets begin at 0. The command
+//!   may fail.
+//! - One topic into new nodes, under another name. Nothing.
+//! - `--exclude`. The topic is empty.
+//! - `--skip-damaged`, after the loss of a segment. The reported records are missing.
+//! - One of three nodes starts empty. Partitions without another replica are offline. Only the ends
+//!   of the others are compared, but in all topics.
+//! - The store has lost the newest points, or those that `--at` means. The command must fail.
 
 use std::time::Duration;
 

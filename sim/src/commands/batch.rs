@@ -1,4 +1,16 @@
 //! A batch of seeds: so many at once, and a line that says how far it is.
+//!
+//! A run must be much faster than real time, so that many can be run: at least 50 simulated seconds
+//! in one second of one core, with faults, and no seed much slower. To measure this on an idle
+//! machine:
+//!
+//! ```text
+//! cargo sim run --seed 90001 --seeds 20 --time 600 --jobs 1     # the last line says how many simulated seconds a second
+//! ```
+//!
+//! A slow seed has usually met work that grows with the square of the run, such as a walk over all
+//! files at each probe. Look for it with `perf record --call-graph dwarf target/sim/sim/ottla-sim
+//! replay SEED --time 600`.
 
 use std::io::IsTerminal;
 use std::path::PathBuf;

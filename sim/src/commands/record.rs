@@ -2,6 +2,35 @@
 //!
 //! The clients are those of the simulation, on the real clock and the real network. The broker may
 //! be any that speaks the protocol. Outside a simulation madsim leaves the system alone.
+//!
+//! ```text
+//! cargo sim record --address localhost:9092 --seconds 20 --to history.jsonl
+//! cargo sim record --address localhost:9092 --kill 'kill -9 $(cat broker.pid)' --kills 5
+//! cargo sim judge history.jsonl            # 0: sound, 20: broken, and what
+//! ```
+//!
+//! `--address` takes all brokers of a cluster, and with `--groups` the members of groups take part.
+//! `--kill` is a shell command that kills the broker. A supervisor must start it again. Without
+//! one, `judge --calm` also holds the broker to `NoErrorsWithoutFaults`.
+//! `ci/clients/test_history.py` does both with Ottla, and `--calm` with a real Kafka.
+//!
+//! Transactional producers take part, too. A real Kafka passes with three exceptions. Each is a
+//! known weakness, which Ottla does not have:
+//!
+//! - `--excuse stale-metadata`: a broker uses the metadata that it has read so far. Just after a
+//!   topic was created, extended or deleted, responses may still have the old state, and requests
+//!   may fail at first: NOT_LEADER_OR_FOLLOWER, or COORDINATOR_LOAD_IN_PROGRESS for a producer id.
+//!   Up to 5 s are excused.
+//! - `--excuse start-forgotten`: the new start of a log after DeleteRecords is stored only once a
+//!   minute, so deleted records may come back after kill -9. `record` needs `--start-forgotten`
+//!   then, because clients check the starts of logs while they run.
+//! - `--excuse watermark-behind`: Kafka reads the high watermark before the records of a response,
+//!   and the high watermark may move in between. So a response may have records above its high
+//!   watermark. A moment after kill -9, a search by time may also miss a record.
+//!
+//! By default Kafka also acknowledges records before it syncs them. kill -9 does not show this,
+//! because the page cache survives the process. A power loss would show it, and there is no
+//! exception for that: `judge --power-failed` covers only acks=1.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -4,6 +4,25 @@
 //! Building each change by itself would take a minute of it. So all of them are woven into one copy
 //! of the source, each behind a number that the environment names, and are compiled together;
 //! what the compiler refuses is taken out again.
+//!
+//! Planted bugs tend to be those for which there is a checker. So `--generated N` makes N small
+//! changes of the broker by rule: another comparison, bound or condition, a removed statement, two
+//! swapped ones, a function that returns at once. All are compiled into one binary, together with
+//! the planted bugs. The report says for each one whether the simulator, the ordinary tests or
+//! nothing has noticed it. If nothing has, either the change has no effect, and belongs in
+//! `sim/mutants/equivalent.txt` with the reason, or a checker is missing. Until one of the two is
+//! added, the command exits with 24. `--within storage/log,quorum` limits the changes to these
+//! folders and files. Each change is tried only in the runs and tests that come by the changed
+//! code.
+//!
+//! Changes that have passed some runs are tried many at a time, and a group that fails is halved.
+//! Only a change that fails alone counts. `--json FILE` keeps the verdicts. With `--resume FILE` a
+//! later run takes those that the simulator has caught from there, and tries only the others.
+//!
+//! Expect the simulator to notice about two thirds of a new sample's changes that are not
+//! equivalent, and the ordinary tests some more. A large new sample will therefore fail. The checks
+//! of a release use a small sample with a fixed seed, in the core of replication. Some equivalent
+//! changes cost time or system calls.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
