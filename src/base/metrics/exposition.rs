@@ -57,8 +57,8 @@ impl Labels {
     /// Adds a label. `name` must be valid. A value that is too long or has control characters is changed, and
     /// then ends with `~` and a hash of the original.
     pub fn with(mut self, name: &str, value: &str) -> Labels {
-        self.begin(name, value.len());
         let kept = &value[..value.floor_char_boundary(VALUE_BYTES_MAX)];
+        self.begin(name, kept.len());
         let mut is_changed = kept.len() < value.len();
         for c in kept.chars() {
             match c {
@@ -278,6 +278,12 @@ mod tests {
         let long = "é".repeat(20_000);
         assert!(label(&long).len() < 300);
         assert_ne!(label(&format!("{long}a")), label(&format!("{long}b")));
+    }
+
+    #[test]
+    fn a_value_that_is_cut_keeps_no_memory_for_the_rest() {
+        let labels = Labels::new().with("client_id", &"x".repeat(32_000));
+        assert!(labels.0.capacity() < 4 * VALUE_BYTES_MAX, "{}", labels.0.capacity());
     }
 
     #[test]
