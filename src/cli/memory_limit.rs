@@ -13,18 +13,28 @@ use ottla_os::sys::MemoryLimit;
 struct Share {
     option: &'static str,
     parts: u64,
+    /// The memory for one of what the option counts.
+    unit_bytes: u64,
 }
 
-const SHARES: [Share; 5] = [
+const SHARES: [Share; 6] = [
     // Fetches have as much again.
-    Share { option: "queued.max.request.bytes", parts: 8 },
+    Share::of_bytes("queued.max.request.bytes", 8),
     // Transactional ids have as much again.
-    Share { option: "coordinator.memory.max.bytes", parts: 4 },
-    Share { option: "log.cleaner.dedupe.buffer.size", parts: 16 },
-    Share { option: "object.store.cache.bytes", parts: 16 },
+    Share::of_bytes("coordinator.memory.max.bytes", 4),
+    Share::of_bytes("log.cleaner.dedupe.buffer.size", 16),
+    Share::of_bytes("object.store.cache.bytes", 16),
     // Each fetcher holds two responses.
-    Share { option: "replica.fetch.response.max.bytes", parts: 64 },
+    Share::of_bytes("replica.fetch.response.max.bytes", 64),
+    // A scrape holds a line for each series, and the figures from which it is written.
+    Share { option: "metrics.series.max", parts: 16, unit_bytes: 128 },
 ];
+
+impl Share {
+    const fn of_bytes(option: &'static str, parts: u64) -> Share {
+        Share { option, parts, unit_bytes: 1 }
+    }
+}
 
 /// Within the range of each of these options.
 const SHARE_BYTES_MIN: u64 = 2 << 20;
@@ -33,14 +43,14 @@ const SHARE_BYTES_MIN: u64 = 2 << 20;
 pub fn fit(start: &mut StartupConfig, limit: &MemoryLimit) -> Vec<String> {
     let mut lowered = Vec::new();
     for share in SHARES {
-        let bytes = (limit.bytes / share.parts).max(SHARE_BYTES_MIN);
-        if start.layers.startup(share.option).is_some() || bytes >= default_of(share.option) {
+        let value = (limit.bytes / share.parts).max(SHARE_BYTES_MIN) / share.unit_bytes;
+        if start.layers.startup(share.option).is_some() || value >= default_of(share.option) {
             continue;
         }
 
         let origin = Origin::File { path: limit.file.display().to_string(), line: None };
-        start.layers.set_startup(share.option, Some(Setting { value: bytes.to_string(), origin }));
-        lowered.push(format!("{}={bytes}", share.option));
+        start.layers.set_startup(share.option, Some(Setting { value: value.to_string(), origin }));
+        lowered.push(format!("{}={value}", share.option));
     }
 
     if !lowered.is_empty() {
@@ -79,6 +89,7 @@ mod tests {
             + config.object_store_cache_bytes
             + 4 * i64::from(config.replica_fetch_response_max_bytes);
         assert!(sum < 256 << 20, "{lowered:?}");
+        assert_eq!(config.metrics_series_max, 131_072);
     }
 
     #[test]

@@ -2,6 +2,9 @@
 //!
 //! The end of a partition is the high watermark of its replica here, if that is in sync. Otherwise the leader is
 //! asked. A partition whose end is unknown has no lag, and neither has the sum of its topic.
+//!
+//! Groups with members get their series first. Abandoned groups stay for a week, so groups without
+//! members get only a part of `metrics.series.max`, and beyond a smaller part only their sums.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,15 +16,29 @@ use crate::admin::groups::lag::Rule;
 use crate::broker::Broker;
 use crate::coordinator::group::{Group, Groups};
 use crate::coordinator::share::ShareKey;
+use crate::env::Env;
+use crate::env::clock::Clock;
 use crate::metadata::image::MetadataImage;
 use crate::metrics::exposition::{Exposition, Kind, Labels};
 use crate::protocol::wire::Text;
 use crate::queues::log_ends::Remote;
 use crate::queues::share_groups::key;
+use crate::types::cold::ColdSort;
 use crate::types::{Instant, Offset, TopicId};
 
 /// Each offset gives so many series.
 const SERIES_PER_OFFSET: usize = 4;
+const SERIES_PER_SHARE_PARTITION: usize = 2;
+const SUMS_PER_TOPIC: usize = 2;
+
+/// Groups without members get one of so many parts of the series that the other groups leave. The
+/// rest is for the replicas, which are written later.
+const EMPTY_GROUP_PARTS: usize = 2;
+/// The partitions of groups without members get one of so many parts of all series.
+const EMPTY_GROUP_PARTITION_PARTS: usize = 5;
+/// Commits within this time count as equally old, so that programs that commit without being
+/// members, such as Flink, do not displace each other from scrape to scrape.
+const COMMIT_AGE_STEP_MS: i64 = 300_000;
 
 const STATES: [&str; 7] = [
     "Empty",
@@ -43,9 +60,23 @@ pub(super) struct GroupOffsets {
     pub uncommitted: Uncommitted,
     members: Vec<(Labels, usize)>,
     topics: Vec<TopicOffsets>,
-    offsets: usize,
     /// Series that there was no room for.
     dropped: usize,
+}
+
+/// The series that further groups may have.
+struct Room {
+    series: usize,
+    /// Those of them that may be about single partitions.
+    partition_series: usize,
+}
+
+/// A group without members, which waits until the others have their series.
+struct EmptyGroup {
+    shard: i32,
+    id: Text,
+    /// Of its last commit, in steps of `COMMIT_AGE_STEP_MS`.
+    age: i64,
 }
 
 /// Of one group.
@@ -53,7 +84,8 @@ struct TopicOffsets {
     labels: Labels,
     group: Text,
     id: TopicId,
-    committed: Commits,
+    committed: Vec<(i32, Option<i64>)>,
+    has_only_sums: bool,
 }
 
 /// By partition. `None` for one that is assigned, and has no commit.
@@ -68,6 +100,16 @@ pub(super) struct Wanted {
     pub positions: BTreeSet<Position>,
 }
 
+/// One topic of one group. A sum is unknown if one of its parts is.
+#[derive(Default)]
+struct TopicSeries {
+    lag_sum: Option<i64>,
+    committed_sum: Option<i64>,
+    rows: Vec<Row>,
+}
+
+type Sum = fn(&TopicSeries) -> Option<i64>;
+
 /// One partition of one group.
 struct Row {
     labels: Labels,
@@ -77,17 +119,13 @@ struct Row {
 }
 
 pub(super) fn collect(broker: &Broker) -> (GroupOffsets, Wanted) {
-    let (image, mut found) = (broker.image(), GroupOffsets::default());
-    let series_max = broker.settings().config.metrics_series_max as usize;
-    for shard in broker.groups().responsive() {
-        // One that is loading has no series yet.
-        let _ = broker.groups().read(Some(shard), |it, end| found.add(it, end, &image, series_max));
-    }
+    let image = broker.image();
+    let found = collect_offsets(broker, &image);
 
     let mut wanted = Wanted::default();
     for topic in &found.topics {
-        for (&index, &committed) in &topic.committed {
-            if committed.is_some() {
+        for &(index, committed) in &topic.committed {
+            if committed.is_some() && !topic.has_only_sums {
                 wanted.positions.insert(Position { partition: (topic.id, index), committed });
             }
 
@@ -96,12 +134,56 @@ pub(super) fn collect(broker: &Broker) -> (GroupOffsets, Wanted) {
                 .filter(|partition| !partition.isr.contains(&broker.cluster.node));
             let Some(leader) = elsewhere.and_then(|partition| partition.leader) else { continue };
             wanted.ends.entry(leader).or_default().entry(topic.id).or_default().insert(index);
-            if committed.is_none() {
+            if committed.is_none() && !topic.has_only_sums {
                 wanted.starts.entry(leader).or_default().entry(topic.id).or_default().insert(index);
             }
         }
     }
     (found, wanted)
+}
+
+fn collect_offsets(broker: &Broker, image: &MetadataImage) -> GroupOffsets {
+    let series_max = broker.settings().config.metrics_series_max as usize;
+    let now_ms = broker.env().clock().wall_ms();
+    let mut found = GroupOffsets::default();
+    let mut empty_groups = Vec::new();
+
+    let mut room = Room { series: series_max, partition_series: series_max };
+    for shard in broker.groups().responsive() {
+        // A shard that is loading has no series yet.
+        let _ = broker.groups().read(Some(shard), |groups, end| {
+            for group in groups.iter() {
+                *found.by_type.entry(group.type_name()).or_default() += 1;
+                *found.by_state.entry(group.state_name()).or_default() += 1;
+
+                if group.member_count() == 0 {
+                    let age = commit_age(group, now_ms);
+                    empty_groups.push(EmptyGroup { shard, id: group.id.clone(), age });
+                } else {
+                    found.add(groups, group, end, image, &mut room);
+                }
+            }
+        });
+    }
+
+    room.series /= EMPTY_GROUP_PARTS;
+    room.partition_series = series_max / EMPTY_GROUP_PARTITION_PARTS;
+    empty_groups.cold_sort_by(|one, other| (one.age, &one.id).cmp(&(other.age, &other.id)));
+    for EmptyGroup { shard, id, .. } in empty_groups {
+        // The group or its shard may have gone meanwhile.
+        let _ = broker.groups().read(Some(shard), |groups, end| {
+            if let Some(group) = groups.get(&id) {
+                found.add(groups, group, end, image, &mut room);
+            }
+        });
+    }
+    found
+}
+
+/// A share group has no commits, and counts as young: a queue may well wait for its workers.
+fn commit_age(group: &Group, now_ms: i64) -> i64 {
+    let last_ms = group.offsets.iter().map(|(.., commit)| commit.committed_ms).max();
+    now_ms.saturating_sub(last_ms.unwrap_or(now_ms)).max(0) / COMMIT_AGE_STEP_MS
 }
 
 fn commits_of(
@@ -123,44 +205,62 @@ fn commits_of(
 }
 
 impl GroupOffsets {
-    fn add(&mut self, groups: &Groups, end: Offset, image: &MetadataImage, series_max: usize) {
-        for group in groups.iter() {
-            let (id, state, members) = (&group.id, group.state_name(), group.member_count());
-            *self.by_type.entry(group.type_name()).or_default() += 1;
-            *self.by_state.entry(state).or_default() += 1;
-            if self.members.len() + SERIES_PER_OFFSET * self.offsets >= series_max {
-                self.dropped += 1;
-                continue;
-            }
-            let labels = Labels::new().with("consumergroup", id);
-            let mut topics = commits_of(groups, group, end, image);
-            for (partition @ (topic_id, index), client) in groups.assigned_partitions(group, image)
-            {
-                if topics.entry(topic_id).or_default().entry(index).or_default().is_none() {
-                    self.uncommitted.insert(Assignment { group: id.clone(), partition }, client);
-                }
-            }
+    /// Adds all series of the group, only its members and sums, or nothing, as `room` allows.
+    fn add(
+        &mut self,
+        groups: &Groups,
+        group: &Group,
+        end: Offset,
+        image: &MetadataImage,
+        room: &mut Room,
+    ) {
+        let id = &group.id;
+        let mut topics = commits_of(groups, group, end, image);
+        let mut uncommitted = groups.assigned_partitions(group, image);
+        uncommitted.retain(|&(topic_id, index), _| {
+            topics.entry(topic_id).or_default().entry(index).or_default().is_none()
+        });
+        let shares = groups.share_partitions(id);
 
-            for (topic_id, committed) in topics {
-                let Some(topic) = image.topic_by_id(topic_id) else { continue };
-                self.offsets += committed.len();
-                let labels = labels.clone().with("topic", &topic.name);
-                self.topics.push(TopicOffsets {
-                    labels,
-                    group: id.clone(),
-                    id: topic.id,
-                    committed,
-                });
+        let sums = 1 + SUMS_PER_TOPIC * topics.len();
+        let offsets: usize = topics.values().map(Commits::len).sum();
+        let of_partitions = SERIES_PER_OFFSET * offsets + SERIES_PER_SHARE_PARTITION * shares.len();
+        if sums > room.series {
+            self.dropped += sums + of_partitions;
+            return;
+        }
+        room.series -= sums;
+
+        let labels = Labels::new().with("consumergroup", id);
+        let has_only_sums = of_partitions > room.series.min(room.partition_series);
+        if has_only_sums {
+            self.dropped += of_partitions;
+        } else {
+            room.series -= of_partitions;
+            room.partition_series -= of_partitions;
+
+            for (partition, client) in uncommitted {
+                self.uncommitted.insert(Assignment { group: id.clone(), partition }, client);
             }
-            for partition in groups.share_partitions(id) {
+            for partition in shares {
                 let Some(topic) = image.topic_by_id(partition.0) else { continue };
                 let labels =
                     labels.clone().with("topic", &topic.name).with_number("partition", partition.1);
                 self.shares.insert(key(id, partition), labels);
-                self.offsets += 1;
             }
-            self.members.push((labels, members));
         }
+
+        for (topic_id, committed) in topics {
+            let Some(topic) = image.topic_by_id(topic_id) else { continue };
+            self.topics.push(TopicOffsets {
+                labels: labels.clone().with("topic", &topic.name),
+                group: id.clone(),
+                id: topic.id,
+                committed: Vec::from_iter(committed),
+                has_only_sums,
+            });
+        }
+        self.members.push((labels, group.member_count()));
     }
 }
 
@@ -193,55 +293,60 @@ pub(super) fn write(
 ) {
     let groups = &gathered.groups;
     let topics = Vec::from_iter(
-        groups.topics.iter().map(|topic| topic.rows(gathered, replicas, history, now)),
+        groups.topics.iter().map(|topic| topic.series(gathered, replicas, history, now)),
     );
+    let rows = || topics.iter().flat_map(|topic| &topic.rows);
 
     out.add_dropped(groups.dropped);
     out.family("kafka_consumergroup_members", Kind::Gauge, "The members of a group.");
     groups.members.iter().for_each(|(labels, count)| out.sample(labels, *count));
 
     // The series of kafka_exporter know only partitions with a commit.
-    let mut of_commits = |name: &str, help: &str, value: fn(&Row) -> Option<i64>| {
+    let mut of_commits = |name: &str, help: &str, sum: Sum, value: fn(&Row) -> Option<i64>| {
         out.family(&format!("{name}_sum"), Kind::Gauge, &format!("{help}, summed over a topic."));
-        for (topic, rows) in groups.topics.iter().zip(&topics) {
-            let values = rows.iter().filter(|row| row.committed.is_some()).map(value);
-            let sum = values.reduce(|sum, value| Some(sum?.saturating_add(value?)));
-            sum.flatten().into_iter().for_each(|sum| out.sample(&topic.labels, sum));
+        for (topic, series) in groups.topics.iter().zip(&topics) {
+            sum(series).into_iter().for_each(|sum| out.sample(&topic.labels, sum));
         }
 
         out.family(name, Kind::Gauge, &format!("{help}."));
-        for row in topics.iter().flatten().filter(|row| row.committed.is_some()) {
+        for row in rows().filter(|row| row.committed.is_some()) {
             value(row).into_iter().for_each(|value| out.sample(&row.labels, value));
         }
     };
-    of_commits("kafka_consumergroup_lag", "The high watermark minus the committed offset", |row| {
-        row.lag
-    });
-    of_commits("kafka_consumergroup_current_offset", "The committed offset", |row| row.committed);
+    let help = "The high watermark minus the committed offset";
+    of_commits("kafka_consumergroup_lag", help, |topic| topic.lag_sum, |row| row.lag);
+    let name = "kafka_consumergroup_current_offset";
+    of_commits(name, "The committed offset", |topic| topic.committed_sum, |row| row.committed);
 
     let help = "How long the first record that the group has not committed has been in the log.";
     out.family("ottla_consumergroup_lag_seconds", Kind::Gauge, help);
-    for row in topics.iter().flatten() {
+    for row in rows() {
         row.seconds.into_iter().for_each(|seconds| out.sample(&row.labels, seconds));
     }
 
     let help =
         "The lag as `ottla group lag` shows it: also of assigned partitions without a commit.";
     out.family("ottla_consumergroup_lag", Kind::Gauge, help);
-    for row in topics.iter().flatten() {
+    for row in rows() {
         row.lag.into_iter().for_each(|lag| out.sample(&row.labels, lag));
     }
 }
 
 impl TopicOffsets {
-    fn rows(
+    fn series(
         &self,
         gathered: &Gathered,
         replicas: &[Replica],
         history: &mut History,
         now: Instant,
-    ) -> Vec<Row> {
-        let rows = self.committed.iter().map(|(&index, &committed)| {
+    ) -> TopicSeries {
+        let mut series = TopicSeries::default();
+        if self.committed.iter().any(|(_, committed)| committed.is_some()) {
+            series.lag_sum = Some(0);
+            series.committed_sum = Some(0);
+        }
+
+        for &(index, committed) in &self.committed {
             let partition = (self.id, index);
             let local = replicas
                 .binary_search_by_key(&partition, |replica| replica.id)
@@ -256,6 +361,13 @@ impl TopicOffsets {
                 .or_else(|| gathered.remote_ends.get(&partition).copied());
 
             let lag = Rule::Unread.lag(committed, start, end);
+            if committed.is_some() {
+                series.lag_sum = add(series.lag_sum, lag);
+                series.committed_sum = add(series.committed_sum, committed);
+            }
+            if self.has_only_sums {
+                continue;
+            }
 
             // What a member has skipped at its beginning does not wait for it.
             let assignment = || Assignment { group: self.group.clone(), partition };
@@ -264,15 +376,15 @@ impl TopicOffsets {
             let seconds = end
                 .zip(Rule::Unread.lag(from, start, end))
                 .map(|(end, waiting)| history.delays.seconds(position, end, waiting, now));
-            Row {
-                labels: self.labels.clone().with_number("partition", index),
-                committed,
-                lag,
-                seconds,
-            }
-        });
-        rows.collect()
+            let labels = self.labels.clone().with_number("partition", index);
+            series.rows.push(Row { labels, committed, lag, seconds });
+        }
+        series
     }
+}
+
+fn add(sum: Option<i64>, part: Option<i64>) -> Option<i64> {
+    Some(sum?.saturating_add(part?))
 }
 
 pub(super) fn write_shares(Gathered { groups, shares, .. }: &Gathered, out: &mut Exposition) {

@@ -22,6 +22,7 @@ mod corruption;
 mod counts;
 mod disasters;
 mod forwarding;
+mod group_metrics;
 mod growth;
 mod missed_removals;
 mod old_disks;
