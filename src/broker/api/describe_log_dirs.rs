@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::api::RequestContext;
+use crate::broker::Broker;
 use crate::directory::LogDirectory;
 use crate::partition::Partition;
 use crate::protocol::error::ErrorCode;
@@ -23,7 +24,7 @@ pub async fn handle(
     let mut results = Vec::new();
     for directory in ctx.broker.directories() {
         let arriving = ctx.broker.storage().moves_to(directory);
-        let partitions = ctx.broker.partitions_in(directory);
+        let partitions = requested.partitions_in(&ctx.broker, directory);
         let result = describe(directory, partitions, &arriving, &requested).await;
         let is_cordoned = directory.is_cordoned(&ctx.broker.settings().config);
         results.push(DescribeLogDirsResult { is_cordoned, ..result });
@@ -43,7 +44,7 @@ async fn describe(
         return DescribeLogDirsResult { error_code, log_dir, ..Default::default() };
     }
     let mut topics: BTreeMap<&str, Vec<DescribeLogDirsPartition>> = BTreeMap::new();
-    for partition in partitions.iter().filter(|partition| requested.contains(partition)) {
+    for partition in &partitions {
         let described = DescribeLogDirsPartition {
             partition_index: partition.index,
             partition_size: partition.size_bytes().await.map_or(-1, |bytes| bytes as i64),
@@ -88,6 +89,22 @@ impl Requested<'_> {
             }
             indexes
         }))
+    }
+
+    fn partitions_in(&self, broker: &Broker, directory: &Arc<LogDirectory>) -> Vec<Arc<Partition>> {
+        let Some(topics) = &self.0 else { return broker.partitions_in(directory) };
+
+        let image = broker.image();
+        let mut found = Vec::new();
+        for (name, indexes) in topics {
+            let Some(topic) = image.topic(name) else { continue };
+            let hosted = indexes
+                .iter()
+                .filter_map(|&index| broker.storage().partitions.hosted((topic.id, index)));
+            let here = hosted.filter(|hosted| Arc::ptr_eq(&hosted.directory, directory));
+            found.extend(here.map(|hosted| hosted.partition));
+        }
+        found
     }
 
     fn contains(&self, partition: &Partition) -> bool {

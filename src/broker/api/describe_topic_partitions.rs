@@ -37,12 +37,15 @@ pub async fn handle(
         }
         (from, index) = (&cursor.topic_name, cursor.partition_index);
     }
-    let (names, refused): (Vec<&str>, Vec<&str>) = if requested.is_empty() {
+    // The names are found one by one, because a page may end after a few of them.
+    let (names, refused): (Box<dyn Iterator<Item = &str>>, Vec<&str>) = if requested.is_empty() {
         let all = image.topics_by_name(Bound::Included(from)).map(|topic| &*topic.name);
-        (all.filter(|name| access.allows_topic(Operation::Describe, name)).collect(), Vec::new())
+        (Box::new(all.filter(|name| access.allows_topic(Operation::Describe, name))), Vec::new())
     } else {
         let is_allowed = |name: &&str| access.check_topic(Operation::Describe, name).is_ok();
-        requested.range(from..).copied().partition(is_allowed)
+        let (allowed, refused): (Vec<_>, _) =
+            requested.range(from..).copied().partition(is_allowed);
+        (Box::new(allowed.into_iter()), refused)
     };
     let partitions_max = ctx.broker.settings().config.max_request_partition_size_limit;
     let mut room = request.response_partition_limit.clamp(1, partitions_max) as usize;
@@ -59,8 +62,7 @@ pub async fn handle(
         };
         let partitions: Vec<_> = topic
             .partitions
-            .iter()
-            .filter(|&(&index, _)| index >= start)
+            .range_from(Bound::Included(&start))
             .take(room)
             .map(|(&index, partition)| describe(&ctx, &image, index, partition))
             .collect();
