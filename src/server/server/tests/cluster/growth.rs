@@ -2,6 +2,10 @@
 
 use super::*;
 
+mod meter;
+mod scene;
+mod table;
+
 async fn topics_with_one_record(cluster: &Cluster, count: usize, replicas: &[i32]) -> Vec<Topic> {
     let mut writer = Appender::new(cluster).await;
     let mut topics = Vec::new();

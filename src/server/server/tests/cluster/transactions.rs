@@ -20,12 +20,14 @@ pub(super) struct Transactional {
     client: Client<MemoryEnv>,
     producer: (i64, i16),
     sequences: BTreeMap<String, i32>,
+    /// The node that gets all requests. Without it, each request asks for the metadata first.
+    pub(super) node: Option<NodeId>,
 }
 
 impl Transactional {
     fn new(cluster: &Cluster, id: &str) -> Transactional {
         let (client, sequences) = (cluster.client(), BTreeMap::new());
-        Transactional { id: Text::new(id), client, producer: (-1, -1), sequences }
+        Transactional { id: Text::new(id), client, producer: (-1, -1), sequences, node: None }
     }
 
     pub(super) async fn begin(cluster: &Cluster, id: &str) -> Transactional {
@@ -56,6 +58,7 @@ impl Transactional {
         let answered = async {
             loop {
                 let to = match topic {
+                    _ if self.node.is_some() => self.node,
                     Some(topic) => self.leader(&topic.name).await,
                     None => self.coordinator().await,
                 };

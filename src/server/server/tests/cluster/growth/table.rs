@@ -1,0 +1,201 @@
+//! The table of growth: what each request, background task, stop, start and failover costs three
+//! nodes, against each size of their cluster. `log/tests/growth` has the sizes of a single log.
+//!
+//! A cluster is measured without a size, with it, and with ten times as much of it. The first
+//! figure is the fixed cost, which would otherwise hide a growth that is faster than linear.
+
+use std::pin::Pin;
+use std::sync::LazyLock;
+
+use super::meter::{Cost, DISK_CALLS_AT, MEASURES};
+use super::scene::Size::{Connections, Groups, Partitions, Producers, Segments};
+use super::scene::{Scene, Size, Task};
+use super::*;
+
+/// The cheapest of so many requests counts, because a heartbeat may fall into some of them.
+const REPETITIONS: usize = 3;
+
+/// A vector that doubles its capacity may take twice as much for each element.
+const LINEAR_FACTOR: u64 = 2;
+
+const REQUEST_SLACK: Cost = [2, 512, 5, 256, 2];
+const PERIOD_SLACK: Cost = [20, 4096, 300, 32 << 10, 10];
+
+type Operation = for<'a> fn(&'a mut Scene) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
+
+#[derive(Clone, Copy)]
+enum Work {
+    Request(Operation),
+    Background(Task),
+    /// It happens once, and takes seconds.
+    Event(Operation),
+}
+
+/// A name, the work, and the sizes with which its job grows. No other size may change its cost.
+type Row = (&'static str, Work, &'static [Size]);
+
+macro_rules! request {
+    ($method:ident) => {
+        Work::Request(|scene| Box::pin(scene.$method()))
+    };
+}
+
+macro_rules! event {
+    ($method:ident) => {
+        Work::Event(|scene| Box::pin(scene.$method()))
+    };
+}
+
+const STORED: &[Size] = &[Partitions, Groups, Producers, Segments];
+
+/// The rows happen in this order.
+#[rustfmt::skip]
+const TABLE: &[Row] = &[
+    ("a connection", request!(connect), &[]),
+    ("a write", request!(produce), &[]),
+    ("a fetch", request!(fetch), &[]),
+    ("a new fetch session", request!(open_fetch_session), &[]),
+    ("a search by time", request!(search_by_time), &[]),
+    ("a transaction", request!(run_transaction), &[]),
+    ("a record through a share group", request!(pass_through_queue), &[]),
+    ("a commit", request!(commit), &[]),
+    ("the offsets of a group", request!(fetch_offsets), &[]),
+    ("a member that comes and goes", request!(join_and_leave), &[]),
+    ("the metadata of a topic", request!(describe_topic), &[]),
+    ("a page of all partitions", request!(describe_first_partition), &[]),
+    ("the size of a partition", request!(describe_log), &[]),
+    ("the options of a topic", request!(describe_options), &[]),
+    ("a change of an option", request!(alter_option), &[]),
+    ("the metadata of all topics", request!(list_topics), &[Partitions]),
+    ("the sizes of all partitions", request!(describe_all_logs), &[Partitions]),
+    ("the list of groups", request!(list_groups), &[Groups]),
+    ("the list of transactions", request!(list_transactions), &[Producers]),
+    ("the producers of a partition", request!(describe_producers), &[Producers]),
+    ("a scrape", request!(scrape), &[Partitions, Groups]),
+    (NOT_CONSTANT, request!(list_topics), &[]),
+    (NOT_LINEAR, request!(list_topics_for_each_topic), &[Partitions]),
+    // A checkpoint file names all partitions, so each change of one writes that much.
+    ("a topic that comes and goes", request!(create_and_delete_topic), &[Partitions]),
+    ("a checkpoint", Work::Background(Task::Checkpoint), STORED),
+    ("retention", Work::Background(Task::Retention), &[Partitions, Segments]),
+    ("compaction", Work::Background(Task::Compaction), &[Partitions, Segments]),
+    ("the scrubber", Work::Background(Task::Scrubber), STORED),
+    ("the expiry of groups and transactions", Work::Background(Task::Expiry), &[Groups, Producers]),
+    ("the check of followers", Work::Background(Task::FollowerCheck), &[Partitions]),
+    ("rest", Work::Background(Task::None), &[]),
+    ("a stop", event!(stop), &[Partitions, Groups, Producers, Segments, Connections]),
+    ("a start", event!(start), STORED),
+    ("a failover", event!(kill), STORED),
+    ("a start after a crash", event!(start), STORED),
+];
+
+/// These two rows claim too little, and show that the table can fail.
+const NOT_CONSTANT: &str = "linear work that claims to be constant";
+const NOT_LINEAR: &str = "quadratic work that claims to be linear";
+
+static FIXED_COSTS: LazyLock<Vec<Cost>> = LazyLock::new(|| measure_table(Partitions, 0));
+
+fn measure_table(size: Size, scale: usize) -> Vec<Cost> {
+    let mut costs = Vec::new();
+    run(async {
+        let mut scene = Scene::new(size, scale).await;
+        for &(_, work, _) in TABLE {
+            costs.push(measure(&mut scene, work).await);
+        }
+    });
+    costs
+}
+
+async fn measure(scene: &mut Scene, work: Work) -> Cost {
+    match work {
+        Work::Request(operation) => {
+            let mut least = [u64::MAX; MEASURES.len()];
+            for _ in 0..REPETITIONS {
+                scene.meter.take();
+                operation(scene).await;
+                let cost = scene.meter.take();
+                least = std::array::from_fn(|at| least[at].min(cost[at]));
+            }
+            least
+        }
+        Work::Background(task) => {
+            let cost = scene.measure_task(task).await;
+            assert_eq!(
+                cost[DISK_CALLS_AT] > 0,
+                task.uses_disk(),
+                "{task:?} has its time to itself"
+            );
+            cost
+        }
+        Work::Event(operation) => {
+            scene.wait_for_preferred_leaders().await;
+            scene.meter.take();
+            operation(scene).await;
+            scene.meter.take()
+        }
+    }
+}
+
+/// The names of the rows that grow too fast, each with its figures.
+fn failures(size: Size) -> Vec<(&'static str, String)> {
+    let costs = [measure_table(size, 1), measure_table(size, 10)];
+
+    let mut failures = Vec::new();
+    for (row, &(name, work, sizes)) in TABLE.iter().enumerate() {
+        for (at, measure) in MEASURES.iter().enumerate() {
+            let fixed = FIXED_COSTS[row][at];
+            let once = costs[0][row][at];
+            let tenfold = costs[1][row][at];
+
+            // The order of the tasks differs between the clusters, and with it the count of
+            // heartbeats, retries and flushes.
+            let slack = match work {
+                Work::Request(_) if FIXED_COSTS[row][DISK_CALLS_AT] == 0 => REQUEST_SLACK[at],
+                Work::Request(_) => REQUEST_SLACK[at] + fixed / 5,
+                Work::Background(_) => PERIOD_SLACK[at] + fixed / 4,
+                Work::Event(_) => PERIOD_SLACK[at] + fixed / 2,
+            };
+            let growth = match sizes.contains(&size) {
+                true => 9 * LINEAR_FACTOR * once.saturating_sub(fixed) + slack,
+                false => 0,
+            };
+            if tenfold > fixed.max(once) + growth + slack {
+                failures.push((name, format!("{measure}: {fixed}, {once}, then {tenfold}")));
+            }
+        }
+    }
+    failures
+}
+
+fn assert_no_failure(size: Size) {
+    assert_eq!(failures(size), [], "by {size:?}");
+}
+
+#[test]
+fn only_the_rows_that_claim_too_little_outgrow_their_job_with_the_partitions() {
+    let failures = failures(Partitions);
+
+    let mut names: Vec<&str> = failures.iter().map(|(name, _)| *name).collect();
+    names.dedup();
+    assert_eq!(names, [NOT_CONSTANT, NOT_LINEAR], "{failures:#?}");
+}
+
+#[test]
+fn no_work_outgrows_its_job_with_the_groups() {
+    assert_no_failure(Groups);
+}
+
+#[test]
+fn no_work_outgrows_its_job_with_the_connections() {
+    assert_no_failure(Connections);
+}
+
+#[test]
+fn no_work_outgrows_its_job_with_the_producers() {
+    assert_no_failure(Producers);
+}
+
+#[test]
+fn no_work_outgrows_its_job_with_the_segments() {
+    assert_no_failure(Segments);
+}
