@@ -74,7 +74,8 @@ pub struct Files {
 
 /// A directory with open files.
 struct Directory {
-    root: Option<Arc<Root>>,
+    /// A start reads `meta.properties` before it locks its directory, so the root may come later.
+    root: OnceLock<Arc<Root>>,
     names: RwLock<Names>,
 }
 
@@ -336,6 +337,13 @@ impl Files {
             syncing: RwLock::default(),
         });
         roots.insert(dir.to_owned(), root.clone());
+        drop(roots);
+
+        let directories = self.directories.lock().expect(NO_PANIC);
+        let below = directories.iter().filter(|(path, _)| path.starts_with(dir));
+        for directory in below.filter_map(|(_, directory)| directory.upgrade()) {
+            directory.root.get_or_init(|| root.clone());
+        }
         Ok(root)
     }
 
@@ -383,7 +391,7 @@ impl Files {
         if directories.len().is_power_of_two() {
             directories.retain(|_, directory| directory.strong_count() > 0);
         }
-        let root = self.root_above(path);
+        let root = self.root_above(path).map_or_else(OnceLock::new, OnceLock::from);
         let path: Arc<Path> = path.into();
         let handles = BTreeMap::new();
         let names = Names { path: path.clone(), handles, handles_made: 0, tidy_at: 16 };
@@ -470,6 +478,10 @@ impl Files {
 }
 
 impl Directory {
+    fn root(&self) -> Option<&Root> {
+        self.root.get().map(Arc::as_ref)
+    }
+
     fn names_mut(&self) -> RwLockWriteGuard<'_, Names> {
         self.names.write().expect(NO_PANIC)
     }
@@ -616,7 +628,7 @@ impl Handle {
     }
 
     pub(super) fn permits(&self) -> &Permits {
-        self.files.permits(self.directory.root.as_deref())
+        self.files.permits(self.directory.root())
     }
 
     #[cfg(test)]
@@ -630,7 +642,7 @@ impl Handle {
 
     /// The descriptor that learns of failed write-backs of this file.
     fn root(&self) -> Option<&Arc<Root>> {
-        let root = self.directory.root.as_ref();
+        let root = self.directory.root.get();
         root.filter(|root| root.can_sync(&self.device))
     }
 
@@ -661,9 +673,7 @@ impl Drop for Handle {
         self.files.clock.lock().expect(NO_PANIC).open -= 1;
         if state.name.is_none() && is_removed(&descriptor) {
             // Closing the last descriptor gives the space back, which takes as long as unlinking.
-            self.files
-                .removals(self.directory.root.as_deref())
-                .spawn_blocking(move || drop(descriptor));
+            self.files.removals(self.directory.root()).spawn_blocking(move || drop(descriptor));
         }
     }
 }
@@ -750,6 +760,17 @@ mod tests {
         fs::create_dir(dir.path().join("log")).unwrap();
         let below = files.root(&dir.path().join("log")).unwrap();
         assert!(files.sync_all(below).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn files_share_the_budget_of_their_root_also_if_one_was_open_before_it() {
+        let files = Files::new(crate::sys::NATIVE, runtime::Handle::current(), 16);
+        let dir = tempfile::tempdir().unwrap();
+        let _early = files.open(&dir.path().join("meta.properties"), Open::New).unwrap();
+
+        let root = files.root(dir.path()).unwrap();
+        let journal = files.open(&dir.path().join("journal"), Open::New).unwrap();
+        assert!(std::ptr::eq(journal.permits(), &root.permits));
     }
 
     #[tokio::test]
