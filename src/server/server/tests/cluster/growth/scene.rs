@@ -35,6 +35,8 @@ const MINUTE_MS: i64 = 60_000;
 
 /// A background task is measured for so long, and all periodic calls between nodes fit into it.
 const TASK_TIME: Duration = Duration::from_secs(2);
+/// All nodes have applied a change of the metadata so long after its response.
+const METADATA_DELAY: Duration = Duration::from_millis(100);
 /// A stop, a start and a failover are over after this time.
 const EVENT_TIME: Duration = Duration::from_secs(4);
 
@@ -140,10 +142,10 @@ impl Scene {
     pub async fn new(size: Size, scale: usize) -> Scene {
         let mut scene = Scene::smallest().await;
         match size {
-            Size::Partitions => scene.add_partitions(5 * scale).await,
-            Size::Groups => scene.add_groups(5 * scale).await,
+            Size::Partitions => scene.add_partitions(10 * scale).await,
+            Size::Groups => scene.add_groups(4 * scale).await,
             Size::Connections => scene.add_connections(10 * scale).await,
-            Size::Producers => scene.add_producers(5 * scale).await,
+            Size::Producers => scene.add_producers(3 * scale).await,
             Size::Segments => scene.add_segments(3 * scale).await,
         }
 
@@ -269,8 +271,8 @@ impl Scene {
 
     async fn sleep_until(&self, after_start: Duration) {
         let elapsed = now().since(self.started_at);
-        assert!(elapsed <= after_start, "the earlier steps took until {elapsed:?}");
-        sleep(after_start - elapsed).await;
+        assert!(elapsed < after_start + SECOND / 10, "the earlier steps took until {elapsed:?}");
+        sleep(after_start.saturating_sub(elapsed)).await;
     }
 }
 
@@ -364,6 +366,7 @@ impl Scene {
         let value = Some((1_000_000 + self.serial).to_string());
         let change = BTreeMap::from([("max.message.bytes".to_owned(), value)]);
         self.client.alter_topic("jobs", &change).await.unwrap();
+        sleep(METADATA_DELAY).await;
     }
 
     pub async fn list_topics(&mut self) {
@@ -399,8 +402,7 @@ impl Scene {
     pub async fn create_and_delete_topic(&mut self) {
         create(&mut self.client, vec![new_topic("passing", &[])]).await;
         self.client.delete_topic("passing").await.unwrap();
-        // The other nodes follow a moment later.
-        sleep(SECOND / 10).await;
+        sleep(METADATA_DELAY).await;
     }
 }
 

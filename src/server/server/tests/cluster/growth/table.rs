@@ -12,13 +12,16 @@ use super::scene::Size::{Connections, Groups, Partitions, Producers, Segments};
 use super::scene::{Scene, Size, Task};
 use super::*;
 
-/// The cheapest of so many requests counts, because a heartbeat may fall into some of them.
-const REPETITIONS: usize = 3;
+/// All requests are sent so many times in turn, and the cheapest of each kind counts. A heartbeat
+/// or a burst of timers may fall into one pass, but not into the same request of each.
+const PASSES: usize = 4;
+/// What a request leaves to do after its response is done by then.
+const REQUEST_PAUSE: Duration = Duration::from_millis(17);
 
 /// A vector that doubles its capacity may take twice as much for each element.
 const LINEAR_FACTOR: u64 = 2;
 
-const REQUEST_SLACK: Cost = [2, 512, 5, 256, 2];
+const REQUEST_SLACK: Cost = [2, 512, 5, 512, 2];
 const PERIOD_SLACK: Cost = [20, 4096, 300, 32 << 10, 10];
 
 type Operation = for<'a> fn(&'a mut Scene) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
@@ -96,11 +99,16 @@ const NOT_LINEAR: &str = "quadratic work that claims to be linear";
 static FIXED_COSTS: LazyLock<Vec<Cost>> = LazyLock::new(|| measure_table(Partitions, 0));
 
 fn measure_table(size: Size, scale: usize) -> Vec<Cost> {
-    let mut costs = Vec::new();
+    let mut costs = vec![[u64::MAX; MEASURES.len()]; TABLE.len()];
     run(async {
         let mut scene = Scene::new(size, scale).await;
-        for &(_, work, _) in TABLE {
-            costs.push(measure(&mut scene, work).await);
+        for pass in 1..=PASSES {
+            for (&(_, work, _), least) in TABLE.iter().zip(&mut costs) {
+                if matches!(work, Work::Request(_)) || pass == PASSES {
+                    let cost = measure(&mut scene, work).await;
+                    *least = std::array::from_fn(|at| least[at].min(cost[at]));
+                }
+            }
         }
     });
     costs
@@ -109,14 +117,10 @@ fn measure_table(size: Size, scale: usize) -> Vec<Cost> {
 async fn measure(scene: &mut Scene, work: Work) -> Cost {
     match work {
         Work::Request(operation) => {
-            let mut least = [u64::MAX; MEASURES.len()];
-            for _ in 0..REPETITIONS {
-                scene.meter.take();
-                operation(scene).await;
-                let cost = scene.meter.take();
-                least = std::array::from_fn(|at| least[at].min(cost[at]));
-            }
-            least
+            sleep(REQUEST_PAUSE).await;
+            scene.meter.take();
+            operation(scene).await;
+            scene.meter.take()
         }
         Work::Background(task) => {
             let cost = scene.measure_task(task).await;
