@@ -25,7 +25,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock, RwLock, RwLockWriteGuard, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
 use tokio::runtime;
@@ -49,6 +49,9 @@ const RECENT_MAX: usize = 64;
 /// informs the device, each sync of a log then waits for up to 100 ms. Smaller ones may cut a large page, whose
 /// rest the kernel then fills with zeroes, even if a socket still has to send it.
 const FREED_BYTES: u64 = 2 << 20;
+
+/// A step that took longer has met a stall of the machine, and says nothing of the device.
+const FREE_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 pub struct Files {
     pub(super) system: &'static dyn System,
@@ -718,7 +721,8 @@ fn free(file: &fs::File, budget: &BulkBudget) -> io::Result<()> {
 
         let began = Instant::now();
         file.set_len(len)?;
-        std::thread::sleep((2 * began.elapsed()).max(budget.pause_after_freeing(freed)));
+        let pause = FREE_PAUSE_MAX.min(2 * began.elapsed());
+        std::thread::sleep(pause.max(budget.pause_after_freeing(freed)));
     }
     Ok(())
 }
@@ -734,8 +738,6 @@ fn is_no_descriptor(error: &io::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[tokio::test]
