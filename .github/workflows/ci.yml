@@ -29,4 +29,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: git config --global --add safe.directory "$PWD"
       - run: .ci/run
+        env:
+          # The rotating part tests a crate that has changed since this commit.
+          CI_BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
       - run: ci/deny advisories
