@@ -1,4 +1,4 @@
-"""What the outcome of a cell means: the verdict on Ottla, and a row of the table in docs/fault-matrix.md."""
+"""What the outcome of a cell means: the verdict on Ottla, and a row of docs/contributing/fault-cells.md."""
 
 from cells import Cell
 from trial import Outcome

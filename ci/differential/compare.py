@@ -1,4 +1,4 @@
-"""Finds where two transcripts differ, and which of that docs/differences.md accepts."""
+"""Finds where two transcripts differ, and which of that docs/contributing/responses.md accepts."""
 
 import re
 
@@ -30,11 +30,11 @@ def walk(path, ours, kafkas, found):
 
 
 class Accepted:
-    """The patterns of docs/differences.md: the first cell of each table row, `CASE` `PATH`; `*` stands for anything."""
+    """The first cell of each row in docs/contributing/responses.md: `CASE` `PATH`; `*` stands for anything."""
 
     def __init__(self):
         self.patterns = {}
-        for line in (ROOT / "docs/differences.md").read_text().splitlines():
+        for line in (ROOT / "docs/contributing/responses.md").read_text().splitlines():
             if row := re.match(r"\| `([^`]+)` `([^`]+)` \|", line):
                 pattern = re.escape(" ".join(row.groups())).replace(r"\*", ".*")
                 self.patterns[row.groups()] = re.compile(pattern)

@@ -120,7 +120,7 @@ def test_groups_and_transactions_are_sent_in_every_version(request, pair):
 
 @pytest.mark.sums_up
 def test_every_accepted_difference_is_still_one(request, accepted):
-    """Runs last. A row of docs/differences.md that nothing needs is out of date."""
+    """Runs last. A row of docs/contributing/responses.md that nothing needs is out of date."""
     ran = {item.callspec.params["name"] for item in request.session.items if item.name.startswith("test_agrees")}
     if ran != set(CASES) or request.config.getoption("--broker") != "ottla":
         return

@@ -1,6 +1,7 @@
 """Runs the integration tests that clients bring themselves, and fails if one no longer passes.
 
-docs/client-suites.md has the result of each test with Ottla and with Kafka. This program reads and writes its tables.
+docs/contributing/client-tests.md has the result of each test with Ottla and with Kafka. This program reads and writes its
+tables, and writes their sums into docs/client-suites.md.
 """
 
 import argparse
@@ -10,14 +11,17 @@ import tempfile
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import brokers
 from clusters import Cluster
 from suites import FAILED, PASSED, SKIPPED, SUITES, WORK
 from verdicts import check_alive
 
-PAGE = brokers.ROOT / "docs/client-suites.md"
+PAGE = brokers.ROOT / "docs/contributing/client-tests.md"
 MARKER = "<!-- Written by ci/suites/run --write, except for the reasons. -->"
+SUMS_PAGE = brokers.ROOT / "docs/client-suites.md"
+SUMS_MARKER = "<!-- Written by ci/suites/run --write. -->"
 COLUMNS = ("ottla", "kafka", "seconds", "why")
 
 # What the suites expect of a broker.
@@ -42,7 +46,7 @@ def arguments():
     parser.add_argument("--broker", choices=["ottla", "kafka"], default="ottla")
     parser.add_argument("--only", default="", help="only tests whose names match this regular expression")
     parser.add_argument("--number", type=int, help="picks a suite and a share of its short tests that have passed")
-    parser.add_argument("--write", action="store_true", help="put the results into the page")
+    parser.add_argument("--write", action="store_true", help="put the results into the pages")
     args = parser.parse_args()
     if unknown := set(args.suites) - set(SUITES):
         parser.error(f"no suite is named {unknown.pop()}; there are {', '.join(SUITES)}")
@@ -65,10 +69,17 @@ def write(known):
 
     lines = ["", "", "| Passed / failed / skipped | Ottla | Kafka |", "|---|---|---|"]
     lines += [f"| {name} | {counted(rows, 'ottla')} | {counted(rows, 'kafka')} |" for name, rows in known.items()]
+    replace_end(SUMS_PAGE, SUMS_MARKER, lines)
+
+    lines = [""]
     for name, rows in known.items():
         lines += ["", f"## {name}", "", "| Test | Ottla | Kafka | Seconds | Why |", "|---|---|---|---|---|"]
         lines += [f"| `{test}` | {' | '.join(rows[test][column] for column in COLUMNS)} |" for test in sorted(rows)]
-    PAGE.write_text(PAGE.read_text().partition(MARKER)[0] + MARKER + "\n".join(lines) + "\n")
+    replace_end(PAGE, MARKER, lines)
+
+
+def replace_end(page: Path, marker: str, lines: list[str]) -> None:
+    page.write_text(page.read_text().partition(marker)[0] + marker + "\n".join(lines) + "\n")
 
 
 def share(rows, number):
