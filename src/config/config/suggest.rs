@@ -61,9 +61,9 @@ fn common_letters(a: &str, b: &str) -> usize {
 
     let mut common = 0;
     for letter in b.chars() {
-        let left = &mut unmatched[letter as usize % BUCKETS];
-        if *left > 0 {
-            *left -= 1;
+        let remaining = &mut unmatched[letter as usize % BUCKETS];
+        if *remaining > 0 {
+            *remaining -= 1;
             common += 1;
         }
     }
