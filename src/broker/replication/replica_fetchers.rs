@@ -19,8 +19,8 @@ use ottla_base::{debug, info, warn};
 use tokio::sync::Notify;
 
 use self::failures::FailedPartitions;
-use self::fetcher_id::{FetcherId, fetchers_by_default};
-use self::response::{leader_offsets, partitions_of, record_bytes};
+use self::fetcher_id::{FetcherId, Progress, fetchers_by_default};
+use self::response::{large_partitions, leader_offsets, partitions_of, record_bytes};
 use self::session::FollowerSession;
 use self::syncing::{Acknowledgements, Ahead, Backlog, LogEnds, Round};
 use crate::client::CallError;
@@ -402,8 +402,10 @@ impl ReplicaFetchers {
             let waits =
                 must_wait && partition.is_throttled_on(self.cluster.node) && partition.is_behind();
             let waits = waits || followed.partitions().failed.is_delayed(id, now);
-            // What another task has appended is in no backlog here, so it is synced first.
-            let is_ahead = ahead != Ahead::Never && session.contains(id);
+            // A replica that comes from catching up is synced first, or its bulk would hold up the
+            // backlog of the live ones.
+            let is_ahead =
+                ahead != Ahead::Never && (followed.id.catches_up || session.contains(id));
             let begun = if waits { None } else { self.begin_fetch(&partition, is_ahead) };
             let begun = begun.filter(|(fetch, _)| {
                 // The partition is about to move to another fetcher, which must not wait for the old leader.
@@ -502,10 +504,12 @@ impl ReplicaFetchers {
                 session.on_response(response.session_id);
                 let bytes = partitions_of(&response).map(record_bytes).sum();
                 let ahead = self.ahead_after(&response, session, bytes);
+                let large = large_partitions(&response, self.large_bytes());
 
                 self.activate_answered(&response, session, followed, &mut fetching);
                 self.apply_response((leader, followed), session, response, &fetching).await;
-                let round = Round { ends: self.sort_partitions(followed, &fetching), bytes, ahead };
+                let round =
+                    Round { ends: self.sort_partitions(followed, &fetching, &large), bytes, ahead };
                 self.end_round(&fetching, backlog, round).await;
                 return Ok(None);
             }
@@ -550,9 +554,8 @@ impl ReplicaFetchers {
             return Ahead::Freely;
         }
 
-        // A small response shows that the leader has little more. Another round would only delay
-        // the acknowledgement.
-        let is_large = bytes > self.cluster.settings().config.replica_fetch_max_bytes as usize / 2;
+        // After a small response, another round would only delay the acknowledgement.
+        let is_large = bytes > self.large_bytes();
         let accepts_unsynced = partitions_of(response).any(|data| data.accepts_unsynced);
         match is_large && accepts_unsynced && response.session_id != 0 {
             true => Ahead::OneRound,
@@ -560,13 +563,34 @@ impl ReplicaFetchers {
         }
     }
 
+    /// A response with no more bytes shows that the leader has little else.
+    fn large_bytes(&self) -> usize {
+        self.cluster.settings().config.replica_fetch_max_bytes as usize / 2
+    }
+
     /// Hands the partitions over that belong to the twin now. Returns the unsynced ends of the others.
-    fn sort_partitions(self: &Arc<Self>, followed: &Followed, fetching: &Fetching) -> LogEnds {
+    fn sort_partitions(
+        self: &Arc<Self>,
+        followed: &Followed,
+        fetching: &Fetching,
+        large: &BTreeSet<TopicIdPartition>,
+    ) -> LogEnds {
+        let is_in_isr = |&(topic, index): &TopicIdPartition| {
+            let image = self.cluster.image();
+            let known = image.topic_by_id(topic).and_then(|topic| topic.partition(index));
+            known.is_some_and(|partition| partition.isr.contains(&self.cluster.node))
+        };
+
         let mut unsynced = LogEnds::new();
-        for (partition, fetch) in fetching.values() {
+        for (id, (partition, fetch)) in fetching {
             let (end, lag) = partition.follower_progress();
-            let is_behind = lag > 0;
-            if is_behind != followed.id.catches_up {
+            let progress = match lag {
+                1.. => Progress::Behind,
+                _ if large.contains(id) && !is_in_isr(id) => Progress::Nearing,
+                _ => Progress::CaughtUp,
+            };
+
+            if !followed.id.keeps(progress) {
                 self.hand_to_twin(followed, partition);
             } else if fetch.durable_end < end {
                 unsynced.push((partition.clone(), end));

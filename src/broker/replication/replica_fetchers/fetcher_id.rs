@@ -23,7 +23,27 @@ pub(super) struct FetcherId {
     pub catches_up: bool,
 }
 
+/// Where a round has left a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Progress {
+    /// It lacks committed records.
+    Behind,
+    /// It has all committed records, but is outside the ISR, and the leader may have many more.
+    Nearing,
+    CaughtUp,
+}
+
 impl FetcherId {
+    /// Whether a replica stays with this task, or goes to its twin. That takes a moment, in which
+    /// a busy partition falls behind again. So one that is only near stays where it is.
+    pub fn keeps(self, progress: Progress) -> bool {
+        match progress {
+            Progress::Behind => self.catches_up,
+            Progress::Nearing => true,
+            Progress::CaughtUp => !self.catches_up,
+        }
+    }
+
     /// `count` is `num.replica.fetchers`.
     pub fn of(
         leader: NodeId,
@@ -55,6 +75,18 @@ mod tests {
 
     use super::*;
     use crate::types::TopicId;
+
+    #[test]
+    fn a_replica_that_is_only_near_does_not_change_its_task() {
+        let live = FetcherId::of(NodeId(1), 0, (TopicId([7; 16]), 0), 1);
+        let kept_by = |id: FetcherId| {
+            [Progress::Behind, Progress::Nearing, Progress::CaughtUp]
+                .map(|progress| id.keeps(progress))
+        };
+
+        assert_eq!(kept_by(live), [false, true, true]);
+        assert_eq!(kept_by(live.twin()), [true, true, false]);
+    }
 
     #[test]
     fn a_node_with_more_cores_has_more_fetchers() {

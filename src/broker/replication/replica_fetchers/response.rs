@@ -1,5 +1,6 @@
 //! Reads what a leader has sent for one partition. Pure.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::METADATA_BACKOFF;
@@ -11,7 +12,7 @@ use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::fetch_response::{FetchResponse, PartitionData};
 use crate::protocol::records::batch::{Batch, BatchError};
 use crate::protocol::wire::Records;
-use crate::types::{LeaderEpoch, Offset};
+use crate::types::{LeaderEpoch, Offset, TopicIdPartition};
 
 /// Why the fetch of one partition has brought nothing.
 #[derive(Debug, thiserror::Error)]
@@ -145,6 +146,18 @@ pub(super) fn read_response(
 
 pub(super) fn partitions_of(response: &FetchResponse) -> impl Iterator<Item = &PartitionData> {
     response.responses.iter().flat_map(|topic| &topic.partitions)
+}
+
+/// The partitions that have more than `bytes` of records.
+pub(super) fn large_partitions(
+    response: &FetchResponse,
+    bytes: usize,
+) -> BTreeSet<TopicIdPartition> {
+    let of_topics = response.responses.iter().flat_map(|topic| {
+        let large = topic.partitions.iter().filter(|data| record_bytes(data) > bytes);
+        large.map(|data| (topic.topic_id, data.partition_index))
+    });
+    of_topics.collect()
 }
 
 pub(super) fn record_bytes(data: &PartitionData) -> usize {
