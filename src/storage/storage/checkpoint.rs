@@ -33,6 +33,9 @@ use crate::types::bound::Bound;
 /// So many logs share the commits of a gentle checkpoint. Each keeps a few descriptors meanwhile.
 const GENTLE_LOGS_MAX: usize = 128;
 
+/// A stop waits for the writeback of so many logs.
+const WRITTEN_BACK_LOGS_MAX: usize = 512;
+
 /// The result of writing a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CheckpointOutcome {
@@ -116,14 +119,17 @@ impl Storage {
         room: Option<ReserveUse>,
     ) -> CheckpointOutcome {
         let mut done = CheckpointOutcome::Written;
+        let gives_way = || room.is_none() && self.is_stopping();
         let is_gentle = room.is_none() && directory.flusher.is_journal_in_use();
         let pace = if is_gentle { Pace::Gentle } else { Pace::Quick };
 
         // A recovery point stays below the records that only the journal has.
         let journaled = logs.iter().filter(|partition| partition.needs_writeback());
         let journaled: Vec<Arc<dyn Flushable>> = journaled.map(|log| log.clone() as _).collect();
-        if directory.flusher.write_back_gently(&journaled).await.is_err() {
-            done = CheckpointOutcome::Offline;
+        for some in journaled.chunks(WRITTEN_BACK_LOGS_MAX).take_while(|_| !gives_way()) {
+            if directory.flusher.write_back_gently(some).await.is_err() {
+                done = CheckpointOutcome::Offline;
+            }
         }
 
         // A stop writes one checkpoint of all logs, because each sync costs time, and no client waits any
@@ -140,7 +146,7 @@ impl Storage {
         let together_max = together_max.min(directory.unsynced_logs_max.div_ceil(2));
 
         for some in logs.chunks(together_max) {
-            if room.is_none() && self.is_stopping() {
+            if gives_way() {
                 break;
             }
             if done == CheckpointOutcome::Written {
