@@ -72,7 +72,7 @@ impl Gathering {
         let has_waited = matches!(self.next, Wait::Requests { .. });
         self.resting = self.resting.saturating_sub(1);
         if let Wait::Requests { count, deadline } = self.next {
-            self.judge_wait(count, deadline, &flush);
+            self.score_wait(count, deadline, &flush);
         }
 
         let count = flush.covered + flush.missed;
@@ -92,7 +92,7 @@ impl Gathering {
         };
     }
 
-    fn judge_wait(&mut self, count: usize, deadline: Instant, flush: &Flushed) {
+    fn score_wait(&mut self, count: usize, deadline: Instant, flush: &Flushed) {
         let has_expired = flush.covered < count || flush.begun > deadline;
         self.points = match flush.missed {
             _ if has_expired => self.points.saturating_sub(POINTS_OF_EXPIRY),
