@@ -57,9 +57,12 @@ impl<E: Env> LogView<E> {
             self.check_end(base, &log, has_gaps).await?;
         }
 
+        // A recorded timestamp that the index lacks shows that the index is wrong.
+        let is_in_doubt = segment.expected_timestamp_ms.is_some();
         // Records without timestamps leave the index empty.
         let unread_from = if last.is_some() { confirmed_end } else { Some(0) };
         if check == TimeCheck::Quick
+            && !is_in_doubt
             && let Some(from) = unread_from.filter(|from| size - from > TIME_CHECK_BYTES_MAX)
             && let Some(tail) = self.last_indexed_position(segment, &log, size).await?
             && tail > from

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::*;
-use crate::log::checksums::CHECKSUMS_FILE;
+use crate::log::checksums::{CHECKSUMS_FILE, LogChecksums};
 use crate::log::read::ReadError;
 use crate::log::segment::{FileKind, segment_path};
 use crate::log::txn_marker::TxnMarker;
@@ -377,6 +377,22 @@ fn retention_checks_an_age_that_only_the_time_index_tells() {
         assert!(log.begin_check_age(Offset(0), i64::MAX).is_none());
         assert!(log.begin_delete_old_segments(log.end(), 1_000_128).unwrap().is_none());
         assert!(log.begin_delete_old_segments(log.end(), 1_000_129).unwrap().is_some());
+    });
+}
+
+#[test]
+fn a_time_index_that_lacks_the_recorded_timestamp_is_not_believed() {
+    run(async {
+        let stored = Stored::new(Size::UnorderedBytes, 1).await;
+        let times = path(Offset(0), FileKind::TimeIndex);
+        stored.env.disk().put(&times, stored.env.disk().contents(&times).unwrap()[..24].to_vec());
+        let recorded =
+            LogChecksums { largest_timestamps: [(0, 128)].into(), ..LogChecksums::default() };
+        stored.env.disk().put(&Path::new(DIR).join(CHECKSUMS_FILE), recorded.to_text().into());
+
+        let mut log = stored.open().await;
+        measure(&mut log).await;
+        assert_eq!(log.summaries().unwrap()[0].largest_timestamp_ms, 128);
     });
 }
 
