@@ -48,9 +48,11 @@ pub(super) mod limits;
 const UNKNOWN: Offset = Offset(-1);
 const FOLLOWER_WAIT_MIN: Duration = Duration::from_millis(10);
 
-/// When the next batches of so many partitions were too large, a response counts as full. Each
-/// further attempt would search an index, and thousands of partitions may be behind.
+/// When the next batches of so many partitions were too large for its room, a response counts as
+/// full. Each further attempt would search an index, and thousands of partitions may be behind.
 const MISFITS_MAX: usize = 8;
+/// The same for batches above the limit of their partition, which say nothing of the room.
+const OVERSIZED_MAX: usize = 256;
 
 /// How long a higher high watermark waits for records to travel with. A response of its own would
 /// leave the next record without a waiting fetch, and so cost it a second round trip.
@@ -154,6 +156,7 @@ struct FetchRead<'a> {
     at_least_one: Option<usize>,
     /// The reads that have found records, of which no batch has fitted.
     misfits: usize,
+    oversized: usize,
     /// Respond without waiting for more bytes.
     is_urgent: bool,
     /// The high watermark that a follower has sent is too low.
@@ -296,6 +299,7 @@ impl<'a> FetchRead<'a> {
             available: 0,
             at_least_one: None,
             misfits: 0,
+            oversized: 0,
             is_urgent,
             has_higher_watermark: false,
         }
@@ -443,7 +447,8 @@ impl<'a> FetchRead<'a> {
         // A partition that is read again keeps what it had.
         params.at_least_one |= self.at_least_one == Some(index);
 
-        let is_full = self.misfits >= MISFITS_MAX && !params.at_least_one;
+        let has_given_up = self.misfits >= MISFITS_MAX || self.oversized >= OVERSIZED_MAX;
+        let is_full = has_given_up && !params.at_least_one;
         if self.limits.holds_back(partition) || (is_full && partition.needs_search(&params)) {
             params.bytes_max = 0;
             params.at_least_one = false;
@@ -461,7 +466,11 @@ impl<'a> FetchRead<'a> {
                 }
             }
         };
-        self.misfits += usize::from(params.bytes_max > 0 && served.is_misfit());
+        if params.bytes_max > 0 && served.is_misfit() {
+            let lacks_room = i64::from(params.bytes_max) < i64::from(target.partition_bytes_max);
+            self.misfits += usize::from(lacks_room);
+            self.oversized += usize::from(!lacks_room);
+        }
         self.limits.redirect_or_hold_back(partition, target, &mut served);
         if params.at_least_one && served.len > 0 {
             self.at_least_one = Some(index);

@@ -1,6 +1,8 @@
 //! Work that must not grow with the partitions of a broker, or begin again with each restart.
 
 use super::*;
+use crate::client::fetch_session::request_without_session;
+use crate::protocol::wire::Records;
 
 mod meter;
 mod scene;
@@ -50,6 +52,40 @@ fn a_full_response_searches_no_further_partition() {
             }
             assert!(bytes_read[1] < bytes_read[0] + 5 * 76, "{bytes_max}: {bytes_read:?}");
         }
+    });
+}
+
+#[test]
+fn batches_above_the_limit_of_their_partitions_keep_no_other_partition_out_of_a_response() {
+    run(async {
+        let mut cluster = Cluster::start().await;
+        let mut writer = Appender::new(&cluster).await;
+        let mut topics = Vec::new();
+        for value_bytes in [1000; 12].into_iter().chain([10]) {
+            let topic = cluster.create_on(&format!("log-{}", topics.len()), &[1]).await;
+            let value = Some(Bytes::from(vec![7; value_bytes]));
+            let record =
+                NewRecord { timestamp_ms: 1_767_225_600_000, value, ..NewRecord::default() };
+            let mut requests = [vec![writer.producer.build_batch(&topic, 0, vec![record])]];
+            writer.producer.deliver(&mut requests).await;
+            topics.push(topic);
+        }
+        restart_first_node(&mut cluster).await;
+
+        let mut client = cluster.client();
+        let mut targets = Vec::new();
+        for topic in &topics {
+            cluster.read(topic, 1).await;
+            targets.push(FetchTarget::new(&client.topic(&topic.name).await.unwrap(), 0, Offset(0)));
+        }
+
+        let options = FetchOptions { bytes_max: 500, ..FetchOptions::default() };
+        let mut request = request_without_session(&targets, &options);
+        request.max_bytes = 1 << 20;
+
+        let response = client.call(Some(NodeId(1)), &request).await.unwrap();
+        let small = &response.responses.last().unwrap().partitions[0];
+        assert!(matches!(&small.records, Some(Records::Bytes(bytes)) if !bytes.is_empty()));
     });
 }
 
