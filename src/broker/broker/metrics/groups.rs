@@ -3,8 +3,8 @@
 //! The end of a partition is the high watermark of its replica here, if that is in sync. Otherwise the leader is
 //! asked. A partition whose end is unknown has no lag, and neither has the sum of its topic.
 //!
-//! Groups with members get their series first. Abandoned groups stay for a week, so groups without
-//! members get only a part of `metrics.series.max`, and beyond a smaller part only their sums.
+//! Groups with members get their series first. Groups without members get only a part of
+//! `metrics.series.max`. Abandoned ones stay for a week, and beyond a smaller part have only sums.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,8 +34,11 @@ const SUMS_PER_TOPIC: usize = 2;
 /// Groups without members get one of so many parts of the series that the other groups leave. The
 /// rest is for the replicas, which are written later.
 const EMPTY_GROUP_PARTS: usize = 2;
-/// The partitions of groups without members get one of so many parts of all series.
-const EMPTY_GROUP_PARTITION_PARTS: usize = 5;
+/// The partitions of abandoned groups get one of so many parts of all series.
+const ABANDONED_PARTS: usize = 5;
+/// A group without members counts as abandoned so long after its last commit. The alert
+/// `OttlaConsumerGone` gives it up then, too.
+const ABANDONED_AFTER_MS: i64 = 24 * 3_600_000;
 /// Commits within this time count as equally old, so that programs that commit without being
 /// members, such as Flink, do not displace each other from scrape to scrape.
 const COMMIT_AGE_STEP_MS: i64 = 300_000;
@@ -67,8 +70,49 @@ pub(super) struct GroupOffsets {
 /// The series that further groups may have.
 struct Room {
     series: usize,
-    /// Those of them that may be about single partitions.
-    partition_series: usize,
+    /// Those of them that may be about single partitions of abandoned groups.
+    abandoned_series: usize,
+    /// Series that there was no room for. Abandoned groups beyond their part are no reason for an
+    /// alert, and do not count.
+    dropped: usize,
+}
+
+/// The series that one group would have.
+#[derive(Clone, Copy)]
+struct Demand {
+    sums: usize,
+    of_partitions: usize,
+    is_abandoned: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Granted {
+    All,
+    Sums,
+    Nothing,
+}
+
+impl Room {
+    fn take(&mut self, demand: Demand) -> Granted {
+        let Demand { sums, of_partitions, is_abandoned } = demand;
+        if sums > self.series {
+            self.dropped += sums + of_partitions;
+            return Granted::Nothing;
+        }
+        self.series -= sums;
+
+        if is_abandoned && of_partitions > self.abandoned_series {
+            return Granted::Sums;
+        }
+        if of_partitions > self.series {
+            self.dropped += of_partitions;
+            return Granted::Sums;
+        }
+
+        self.series -= of_partitions;
+        self.abandoned_series -= if is_abandoned { of_partitions } else { 0 };
+        Granted::All
+    }
 }
 
 /// A group without members, which waits until the others have their series.
@@ -148,7 +192,8 @@ fn collect_offsets(broker: &Broker, image: &MetadataImage) -> GroupOffsets {
     let mut found = GroupOffsets::default();
     let mut empty_groups = Vec::new();
 
-    let mut room = Room { series: series_max, partition_series: series_max };
+    let mut room =
+        Room { series: series_max, abandoned_series: series_max / ABANDONED_PARTS, dropped: 0 };
     for shard in broker.groups().responsive() {
         // A shard that is loading has no series yet.
         let _ = broker.groups().read(Some(shard), |groups, end| {
@@ -160,23 +205,26 @@ fn collect_offsets(broker: &Broker, image: &MetadataImage) -> GroupOffsets {
                     let age = commit_age(group, now_ms);
                     empty_groups.push(EmptyGroup { shard, id: group.id.clone(), age });
                 } else {
-                    found.add(groups, group, end, image, &mut room);
+                    found.add(groups, group, end, image, |demand| room.take(demand));
                 }
             }
         });
     }
 
     room.series /= EMPTY_GROUP_PARTS;
-    room.partition_series = series_max / EMPTY_GROUP_PARTITION_PARTS;
     empty_groups.cold_sort_by(|one, other| (one.age, &one.id).cmp(&(other.age, &other.id)));
-    for EmptyGroup { shard, id, .. } in empty_groups {
+    for EmptyGroup { shard, id, age } in empty_groups {
+        let is_abandoned = age >= ABANDONED_AFTER_MS / COMMIT_AGE_STEP_MS;
+        let take = |demand| room.take(Demand { is_abandoned, ..demand });
         // The group or its shard may have gone meanwhile.
         let _ = broker.groups().read(Some(shard), |groups, end| {
             if let Some(group) = groups.get(&id) {
-                found.add(groups, group, end, image, &mut room);
+                found.add(groups, group, end, image, take);
             }
         });
     }
+
+    found.dropped += room.dropped;
     found
 }
 
@@ -205,14 +253,14 @@ fn commits_of(
 }
 
 impl GroupOffsets {
-    /// Adds all series of the group, only its members and sums, or nothing, as `room` allows.
+    /// Adds all series of the group, only its members and sums, or nothing, as `take` allows.
     fn add(
         &mut self,
         groups: &Groups,
         group: &Group,
         end: Offset,
         image: &MetadataImage,
-        room: &mut Room,
+        take: impl FnOnce(Demand) -> Granted,
     ) {
         let id = &group.id;
         let mut topics = commits_of(groups, group, end, image);
@@ -225,20 +273,14 @@ impl GroupOffsets {
         let sums = 1 + SUMS_PER_TOPIC * topics.len();
         let offsets: usize = topics.values().map(Commits::len).sum();
         let of_partitions = SERIES_PER_OFFSET * offsets + SERIES_PER_SHARE_PARTITION * shares.len();
-        if sums > room.series {
-            self.dropped += sums + of_partitions;
+        let granted = take(Demand { sums, of_partitions, is_abandoned: false });
+        if granted == Granted::Nothing {
             return;
         }
-        room.series -= sums;
 
         let labels = Labels::new().with("consumergroup", id);
-        let has_only_sums = of_partitions > room.series.min(room.partition_series);
-        if has_only_sums {
-            self.dropped += of_partitions;
-        } else {
-            room.series -= of_partitions;
-            room.partition_series -= of_partitions;
-
+        let has_only_sums = granted == Granted::Sums;
+        if !has_only_sums {
             for (partition, client) in uncommitted {
                 self.uncommitted.insert(Assignment { group: id.clone(), partition }, client);
             }
@@ -399,4 +441,20 @@ pub(super) fn write_shares(Gathered { groups, shares, .. }: &Gathered, out: &mut
         "The first record that a share group has not finished.",
     );
     known.iter().for_each(|(labels, it)| out.sample(labels, it.start_offset));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn abandoned_groups_beyond_their_part_keep_their_sums_and_raise_no_alert() {
+        let mut room = Room { series: 1000, abandoned_series: 200, dropped: 0 };
+        let abandoned = Demand { sums: 3, of_partitions: 150, is_abandoned: true };
+        let recent = Demand { is_abandoned: false, ..abandoned };
+
+        let granted = [recent, recent, abandoned, abandoned].map(|demand| room.take(demand));
+        assert_eq!(granted, [Granted::All, Granted::All, Granted::All, Granted::Sums]);
+        assert_eq!(room.dropped, 0);
+    }
 }

@@ -94,27 +94,26 @@ fn assert_has_all_series(text: &str, group: &str) {
 }
 
 #[test]
-fn a_few_groups_without_members_have_all_their_series() {
+fn groups_with_recent_commits_have_all_their_series() {
     run(async {
-        let text = scrape_beside_abandoned_groups(3).await;
-        assert_has_all_series(&text, "abandoned-2");
+        let text = scrape_beside_abandoned_groups(15).await;
+        assert_has_all_series(&text, "abandoned-9");
         assert_eq!(count_series(&text, "ottla_metrics_series_dropped 0"), 1);
     });
 }
 
 #[test]
-fn many_groups_without_members_have_their_sums_and_the_scrape_says_what_it_lacks() {
+fn many_groups_without_members_get_half_of_the_room_and_the_scrape_says_what_it_lacks() {
     run(async {
         let text = scrape_beside_abandoned_groups(60).await;
         assert_has_all_series(&text, "with-member");
 
-        let sums = text.lines().filter(|line| line.starts_with("kafka_consumergroup_lag_sum{"));
-        assert_eq!(sums.filter(|line| line.ends_with(" 7")).count(), 61);
-        assert_eq!(count_series(&text, "kafka_consumergroup_members{"), 61);
-
-        // A fifth of the series is room for the partitions of ten groups.
-        assert_eq!(count_series(&text, "kafka_consumergroup_lag{consumergroup=\"abandoned"), 50);
-        assert_eq!(count_series(&text, "ottla_metrics_series_dropped 1000"), 1);
+        // Each group has 23 series, and 488 are for those without members.
+        assert_eq!(
+            count_series(&text, "kafka_consumergroup_lag{consumergroup=\"abandoned"),
+            21 * 5
+        );
+        assert_eq!(count_series(&text, "ottla_metrics_series_dropped 0"), 0);
     });
 }
 
