@@ -3,7 +3,7 @@
 import pytest
 from confluent_kafka import Consumer, Producer
 
-from clusters import elect_preferred, leaders, partitions, reassign, wait_until
+from clusters import ask, elect_preferred, leaders, partitions, reassign, wait_until
 from .conftest import create_topic
 from writers import Writer, check, read_all, wait_until_all_advance
 
@@ -19,6 +19,12 @@ OPTIONS = {
 }
 
 pytestmark = pytest.mark.usefixtures("java")
+
+
+def knows_all_brokers(cluster):
+    """Kafka 3.5 answers before it has learnt of the others."""
+    answers = [ask(node, "Metadata", 4, {"topics": []}) for node in cluster.nodes.values()]
+    return all(len(answer["brokers"]) == len(cluster.nodes) for answer in answers)
 
 
 def started_writers(cluster, topic):
@@ -82,10 +88,11 @@ def test_a_kafka_takes_a_place_in_a_cluster_of_ottla(new_cluster):
     finish_and_check(cluster, topic, writers)
 
 
-@pytest.mark.parametrize("kafka", ["kafka", "kafka-3.9"])
+@pytest.mark.parametrize("kafka", ["kafka", "kafka-3.9", "kafka-3.5"])
 def test_kafka_is_left_without_a_pause(new_cluster, kafka):
     """As docs/migrate.md describes it: each node in turn goes on as Ottla, with its options and its directory."""
     cluster = new_cluster([kafka] * 3, dynamic=kafka == "kafka", options=OPTIONS).start()
+    wait_until(lambda: knows_all_brokers(cluster))
     topic = create_topic(cluster, PARTITIONS, replicas=3, min_insync_replicas=2)
     writers = started_writers(cluster, topic)
     group = f"group-of-{topic}"

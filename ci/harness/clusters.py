@@ -41,7 +41,11 @@ class Kafka39Node(KafkaNode):
     jars = "server-3.9"
 
 
-KINDS = {"ottla": OttlaNode, "kafka": KafkaNode, "kafka-3.9": Kafka39Node}
+class Kafka35Node(KafkaNode):
+    jars = "server-3.5"
+
+
+KINDS = {"ottla": OttlaNode, "kafka": KafkaNode, "kafka-3.9": Kafka39Node, "kafka-3.5": Kafka35Node}
 
 
 class Cluster:

@@ -98,6 +98,18 @@ impl BatchedCall for JoinCall {
         let results = response.results_by_transaction.into_iter();
         results.map(|result| (result.transactional_id.clone(), result)).collect()
     }
+
+    /// A coordinator of Kafka 3.5 cannot be asked, and the leaders of its own cluster take the
+    /// records unchecked. So no partition counts as missing.
+    fn results_of_older_broker(
+        request: &AddPartitionsToTxnRequest,
+    ) -> Option<Vec<(Text, AddPartitionsToTxnResult)>> {
+        let unchecked = |transaction: &AddPartitionsToTxnTransaction| {
+            let id = transaction.transactional_id.clone();
+            transaction.verify_only.then(|| (id, AddPartitionsToTxnResult::default()))
+        };
+        request.transactions.iter().map(unchecked).collect()
+    }
 }
 
 /// What the leader of a partition asks the coordinator before it appends records of a transaction.

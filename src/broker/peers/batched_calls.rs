@@ -17,7 +17,7 @@ use crate::client::pool::{ConnectionPool, Peer};
 use crate::env::clock::Clock;
 use crate::env::erased::DynEnv;
 use crate::env::{Branches, Env};
-use crate::protocol::wire::Request;
+use crate::protocol::wire::{EncodeError, Request};
 use crate::types::Instant;
 use crate::types::bound::Bound;
 use crate::types::retry_warning::RetryWarning;
@@ -55,6 +55,12 @@ pub trait BatchedCall: Send + 'static {
         to: &Self::Request,
         response: <Self::Request as Request>::Response,
     ) -> Vec<(Self::Key, Self::Result)>;
+
+    /// What stands for the results if the other broker knows only versions without such items.
+    /// With `None`, the call fails.
+    fn results_of_older_broker(_: &Self::Request) -> Option<Vec<(Self::Key, Self::Result)>> {
+        None
+    }
 }
 
 pub struct BatchedCalls<C: BatchedCall> {
@@ -130,8 +136,15 @@ impl<C: BatchedCall> BatchedCalls<C> {
             batch.into_iter().map(|it| (it.item, (it.key, it.sender))).unzip();
         let request = C::request(items);
         let call = self.pool.call_in_lane(to, C::PURPOSE, lane.into(), &request, TIME_LIMIT);
-        let (_, response) = call.await?;
-        for (key, result) in C::results(&request, response) {
+        let results = match call.await {
+            Ok((_, response)) => C::results(&request, response),
+            Err(error @ CallError::Encode(EncodeError::Lacks { .. })) => {
+                C::results_of_older_broker(&request).ok_or(error)?
+            }
+            Err(error) => return Err(error),
+        };
+
+        for (key, result) in results {
             // The caller may have given up.
             let _ = senders.remove(&key).map(|sender| sender.send(result));
         }
