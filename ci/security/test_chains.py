@@ -92,7 +92,7 @@ def drawn_chain(draw, issuer):
 
 
 def may_be_refused(own):
-    """The two rules of docs/migrate.md that are stricter than Java's, as far as these chains meet them."""
+    """The two rules of decision 0088 that are stricter than Java's, as far as these chains meet them."""
     extensions = [extension for certificate in own.chain for extension in certificate.extensions]
     kinds = {type(extension.value) for extension in extensions}
     has_host_as_name = "." in own.chain[0].subject.rfc4514_string() and {x509.NameConstraints, x509.SubjectAlternativeName} <= kinds
