@@ -169,6 +169,8 @@ invariants! {
         "every description of the cluster says what is there",
     SegmentsSyncedInTime "I62"
         "each segment is closed and synced in time, whoever waits for that",
+    BulkWorkInOrder "I141"
+        "bulk work gets the disk in the order of its requests, so none starves",
     FetchSessionComplete "I63"
         "an answer in a fetch session speaks of what is asked for and has news, and of all that",
     AnswersMatchModel "I64"

@@ -24,6 +24,7 @@ use crate::check::last_copy::LastCopyChecker;
 use crate::check::state::StateChecker;
 use crate::coverage;
 use crate::deadline::Deadline;
+use crate::disk::bulk::Overtaken;
 use crate::disk::{NodeDisk, files_below};
 use crate::drills;
 use crate::drills::tally::Tally;
@@ -718,6 +719,10 @@ fn violation_failure(violation: Violation) -> Failure {
 }
 
 fn panic_failure(payload: Box<dyn Any + Send>, panic: &str) -> Failure {
+    if let Some(Overtaken { evidence }) = payload.downcast_ref() {
+        return violation_failure(Violation::new(Invariant::BulkWorkInOrder, evidence.clone()));
+    }
+
     let is_of_client = payload.is::<ClientPanic>();
     let payload = payload.downcast::<ClientPanic>().map_or_else(|other| other, |client| client.0);
     match payload.downcast::<Violation>() {

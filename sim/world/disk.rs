@@ -32,7 +32,7 @@ use crate::trace::{Trace, TraceEvent};
 use crate::triggers::Triggers;
 use crate::triggers::Window;
 
-mod bulk;
+pub mod bulk;
 pub mod damage;
 pub mod device;
 pub mod faults;

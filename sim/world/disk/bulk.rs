@@ -3,7 +3,7 @@
 //! Simulated files are small, so each call asks for as much as it can get. Then two or three fill
 //! the budget, and the others wait as they would on a busy volume.
 //!
-//! Nobody may starve: this file asserts that no call begins before one that has waited longer. A
+//! Nobody may starve, so no call begins before one that has waited longer (`BulkWorkInOrder`). A
 //! call that waits for ever stops its client, which the checkers of progress notice.
 
 use std::collections::BTreeSet;
@@ -15,6 +15,11 @@ use ottla::types::Instant;
 
 use super::SimDisk;
 use crate::scheduler::Scheduler;
+
+/// The panic that ends a run when a call overtakes another. The invariants are a higher layer.
+pub struct Overtaken {
+    pub evidence: String,
+}
 
 /// Of one process.
 pub(super) struct BulkWork {
@@ -67,7 +72,11 @@ impl SimDisk {
         let piece = self.bulk.budget.take(u64::MAX).await;
 
         let is_first = self.bulk.calls().waiting.first() == Some(&waiting.number);
-        assert!(piece.is_none() || is_first, "bulk work has overtaken a call that waits");
+        if piece.is_some() && !is_first {
+            let node = &self.node.name;
+            let evidence = format!("{node}: call {} began before an earlier one", waiting.number);
+            std::panic::panic_any(Overtaken { evidence });
+        }
         drop(waiting);
 
         self.wait_for_device(|latency| &latency.read_micros).await
