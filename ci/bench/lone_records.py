@@ -165,7 +165,7 @@ SCENARIOS = [
         "48",
         "Three nodes: one record after another",
         one_after_another,
-        note="The requests are Ottla's own count, for all nodes together.",
+        note="The requests are Ottla's own count for all nodes. It leaves out the followers' one-way acknowledgements.",
         **ONE_PARTITION | production.THREE_NODES,
     ),
     production.scenario("49", "System calls for a lone record", system_calls, **ONE_PARTITION | TRACED),
