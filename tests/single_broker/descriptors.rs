@@ -66,7 +66,11 @@ fn many_partitions_are_written_and_read_with_few_descriptors() {
     // With so few descriptors, only the file that was last opened for a reader may stay open.
     eventually("partitions at rest close their files", || open_logs(&process, "t").len() <= 1);
     read_all(process.address(), "t", &["one", "two"]);
-    eventually("reads leave one file open", || open_logs(&process, "t").len() == 1);
+    // A checkpoint that opens a file after the last read takes its place, so the read is repeated.
+    eventually("reads leave one file open", || {
+        wire.read_batches("t", 0, 0);
+        open_logs(&process, "t").len() == 1
+    });
     write_all(process.address(), "t", "three");
     process.signal(Signal::KILL);
     process.wait();
