@@ -29,6 +29,9 @@ const RECORD_BYTES_PER_SNAPSHOT_BYTE: u64 = 8;
 /// Those of offsets and of times.
 const INDEXES_PER_SEGMENT: usize = 2;
 
+/// No segment has this base. An `Option` would take 8 bytes more in every log.
+const NO_SEGMENT: Offset = Offset(-1);
+
 /// What the next checkpoint of a log has to make durable.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
@@ -39,7 +42,7 @@ pub struct PendingCheckpoint<F> {
     /// The segment whose transaction index is among `files`.
     txn_index_of: Option<Offset>,
     /// The segment whose two indexes have durable names, or get them by the next checkpoint.
-    named_indexes: Option<Offset>,
+    named_indexes: Offset,
     has_new_indexes: bool,
     epochs_changed: bool,
     /// `partition.checksums` exists, and so must be kept up to date.
@@ -70,7 +73,7 @@ impl<F: Clone> PendingCheckpoint<F> {
         PendingCheckpoint {
             files,
             txn_index_of: None,
-            named_indexes: None,
+            named_indexes: NO_SEGMENT,
             has_new_indexes: false,
             epochs_changed: false,
             has_checksums: false,
@@ -126,9 +129,9 @@ impl<F: Clone> PendingCheckpoint<F> {
 
     /// To be called before `begin`, with the open indexes of the active segment at `base`.
     pub(super) fn on_indexes_open(&mut self, base: Offset, count: usize) {
-        self.has_new_indexes |= count > 0 && self.named_indexes != Some(base);
+        self.has_new_indexes |= count > 0 && self.named_indexes != base;
         if count == INDEXES_PER_SEGMENT {
-            self.named_indexes = Some(base);
+            self.named_indexes = base;
         }
     }
 
@@ -196,7 +199,7 @@ impl<F: Clone> PendingCheckpoint<F> {
         self.files.extend(files);
         // A segment at the same base may come again, with another file.
         self.txn_index_of = None;
-        self.named_indexes = None;
+        self.named_indexes = NO_SEGMENT;
         self.snapshots = snapshots;
         self.bytes_since_snapshot = replayed_bytes;
         self.bytes_since_checkpoint = 0;
