@@ -354,6 +354,18 @@ impl<S: StateMachine + Default, L: Log> Coordinator<S, L> {
         shards.values().filter(|led| !led.log.is_blocked()).map(|led| led.partition).collect()
     }
 
+    /// The requests whose responses come with a later event.
+    pub fn waiting_count(&self) -> usize {
+        let shards: Vec<Arc<Led<S, L>>> = self.read_shards().values().cloned().collect();
+        let mut count = 0;
+        for led in shards.iter().filter(|led| !led.log.is_blocked()) {
+            if let State::Active(active) = &*led.lock(self.env.disk()) {
+                count += active.waiting.len();
+            }
+        }
+        count
+    }
+
     /// The partitions that this node coordinates, with their leader epochs.
     pub fn led(&self) -> BTreeMap<i32, LeaderEpoch> {
         let shards = self.read_shards();

@@ -37,6 +37,7 @@ mod connections;
 mod console;
 mod controller_registration;
 pub mod format;
+pub mod gauges;
 mod handshake;
 mod health;
 mod incoming;

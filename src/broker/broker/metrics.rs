@@ -29,6 +29,7 @@ use crate::types::TopicIdPartition;
 mod cluster;
 mod delays;
 mod groups;
+pub mod held;
 mod node;
 mod replicas;
 mod uncommitted;

@@ -46,6 +46,10 @@ impl OpenConnections {
         ConnectionEntry { connections: self, id, closed }
     }
 
+    pub(super) fn count(&self) -> usize {
+        self.0.lock().open.len()
+    }
+
     /// Connections to the controller stay open: they use no partition.
     pub fn close_all(&self) {
         let uses_partitions =

@@ -106,6 +106,14 @@ impl Connections {
         Ok(ConnectionSlot { connections: self.clone(), source, is_unidentified })
     }
 
+    pub(super) fn count(&self) -> usize {
+        self.shared.open().total
+    }
+
+    pub(super) fn unidentified_count(&self) -> usize {
+        self.shared.open().unidentified
+    }
+
     /// Returns once no connection is open.
     pub async fn all_closed(&self) {
         loop {

@@ -190,6 +190,29 @@ impl RequestMemory {
         Arc::ptr_eq(&permit.common.waiting, &self.large.common.waiting)
     }
 
+    /// The reserved bytes of each pool. An overdraft that is taken counts as one unit.
+    pub(super) fn used_bytes(&self) -> [(&'static str, usize); 8] {
+        let used = |pool: &MemoryPool| pool.common.total - pool.common.free.available_permits();
+        let units = [
+            ("small", used(&self.small)),
+            ("fetch", used(&self.fetch)),
+            ("suspended", used(&self.suspended)),
+            ("long_poll", used(&self.long_poll)),
+            ("large", used(&self.large)),
+            ("response", used(&self.response)),
+            ("overdraft", 1 - self.overdraft.available_permits()),
+            ("records_overdraft", 1 - self.records_overdraft.available_permits()),
+        ];
+        units.map(|(pool, units)| (pool, units * UNIT_BYTES))
+    }
+
+    /// How many requests wait for memory of any pool.
+    pub(super) fn waiters(&self) -> usize {
+        let RequestMemory { small, fetch, suspended, long_poll, large, response, .. } = self;
+        let pools = [small, fetch, suspended, long_poll, large, response];
+        pools.iter().map(|pool| pool.common.waiting.load(Ordering::Relaxed)).sum()
+    }
+
     pub fn has_response_room(&self) -> bool {
         self.response.available() > 0
     }
@@ -299,6 +322,17 @@ mod tests {
     use super::*;
 
     const LARGE: Purpose = Purpose::Large;
+
+    #[test]
+    fn memory_counts_as_used_until_its_permit_is_dropped() {
+        let budget = RequestMemory::new(80 * UNIT_BYTES);
+        let mut held = None;
+        assert!(budget.try_reserve(LARGE, &mut held, 3 * UNIT_BYTES));
+        assert!(budget.used_bytes().contains(&("large", 3 * UNIT_BYTES)));
+
+        drop(held);
+        assert!(budget.used_bytes().iter().all(|(_, bytes)| *bytes == 0));
+    }
 
     fn poll<F: Future>(future: &mut std::pin::Pin<Box<F>>) -> Poll<F::Output> {
         future.as_mut().poll(&mut Context::from_waker(Waker::noop()))

@@ -12,12 +12,13 @@ use tokio::sync::mpsc;
 
 use super::catch_up::CatchUp;
 use super::console::{self, ConsoleSettings, NodeBackend};
+use super::gauges::Gauges;
 use super::health::{CatchUpCheck, Health, Stage};
 use super::logins::Logins;
 use super::node::Ready;
 use super::registry::RegistryListener;
 use super::scrape::Scraper;
-use super::{BoundListener, ListenError, bind};
+use super::{BoundListener, ListenError, Shared, bind};
 use crate::broker::Broker;
 use crate::broker::tls::NodeTls;
 use crate::config::builder::StartupConfig;
@@ -48,6 +49,7 @@ pub struct Supervisor {
     /// Each message has the certificates read again. It brings a new reading of the configuration, if that is valid.
     pub reloads: Option<mpsc::Receiver<Option<Layers>>>,
     pub readiness: Readiness,
+    pub gauges: Gauges,
 }
 
 /// What `/readyz` answers, also for a node without an HTTP listener.
@@ -274,6 +276,10 @@ impl Monitor {
             Some(broker) => without_blocking(|| problems(&broker, stage)),
             None => Vec::new(),
         }));
+    }
+
+    pub(super) fn offer_gauges(&self, shared: &Arc<Shared>) {
+        self.supervisor.gauges.on_ready(shared, &self.health);
     }
 
     /// To be called when the node serves.

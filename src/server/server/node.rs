@@ -181,6 +181,7 @@ impl Running {
 
             let node = start_up(&env, start, &monitor).await?;
             monitor.on_ready(&node.broker, &node.server.shared.logins, &node.ready);
+            monitor.offer_gauges(&node.server.shared);
             Ok(Running { node, monitor, reloads })
         })
     }

@@ -81,7 +81,7 @@ impl Scraper {
         })
     }
 
-    async fn text(self: Arc<Self>) -> Arc<Vec<u8>> {
+    pub(super) async fn text(self: Arc<Self>) -> Arc<Vec<u8>> {
         let begun_before = self.begun.load(Ordering::Relaxed);
         let mut state = self.state.clone().lock_owned().await;
         if let Some(text) = state.reusable(begun_before) {

@@ -90,6 +90,14 @@ impl Partition {
         }
     }
 
+    /// The tasks and sessions that wait for a change. This does not count as a use of the partition.
+    pub fn waiter_count(&self) -> usize {
+        match &*self.lock_stored() {
+            StoredState::Unpacked(state, _) => state.waiters.count(),
+            StoredState::Packed(packed) => packed.waiters.count(),
+        }
+    }
+
     pub(super) fn gauges_if_packed(&self) -> Option<Gauges> {
         match &*self.lock_stored() {
             StoredState::Unpacked(..) => None,

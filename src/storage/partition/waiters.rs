@@ -62,6 +62,10 @@ impl Waiters {
         Some(&mut candidates[at].1)
     }
 
+    pub fn count(&self) -> usize {
+        self.wakers.len() - self.gaps
+    }
+
     pub fn shrink_to_fit(&mut self) {
         self.wakers.shrink_to_fit();
     }

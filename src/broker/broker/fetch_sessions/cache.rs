@@ -129,6 +129,14 @@ impl FetchSessionCache {
         }
     }
 
+    pub(crate) fn consumer_count(&self) -> usize {
+        self.slots.load().consumers.len()
+    }
+
+    pub(crate) fn follower_count(&self) -> usize {
+        self.slots.load().followers.len()
+    }
+
     fn slot(&self, id: i32) -> Option<Arc<Slot>> {
         self.slots.load().get(id).cloned()
     }
