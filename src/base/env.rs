@@ -18,6 +18,8 @@ use self::net::{Conn, Net};
 use crate::types::bound::{Bound, Branch, Work};
 
 pub mod clock;
+#[doc(hidden)]
+pub mod counter;
 pub mod disk;
 #[doc(hidden)]
 pub mod erased;
@@ -67,6 +69,13 @@ pub trait Env: Clone + Send + Sync + 'static {
     /// The producer epoch of a new transactional id, below `i16::MAX`. A simulation may begin near the last
     /// one, which a real producer reaches only after 32,766 transactions.
     fn first_producer_epoch(&self, _transactional_id: &str) -> i16 {
+        0
+    }
+
+    /// The value at which a counter starts, or 0 for its usual start. All nodes of a cluster give
+    /// the same answer, and that of an epoch fits an `i32`.
+    #[doc(hidden)]
+    fn first_value(&self, _counter: counter::Counter<'_>) -> i64 {
         0
     }
 

@@ -16,6 +16,7 @@ use tokio::sync::{Notify, oneshot};
 
 use self::warnings::{AppendWarnings, MemoryWarnings};
 use crate::env::clock::Clock;
+use crate::env::counter::Counter;
 use crate::env::disk::{Disk, lock_of_writers};
 use crate::env::erased::DynEnv;
 use crate::env::{Branches, Env};
@@ -385,7 +386,9 @@ impl<S: StateMachine + Default, L: Log> Coordinator<S, L> {
             // This returns as soon as the partition serves reads.
             log.committed(start).await?;
         }
-        let mut replay = Replay::new(Shard::new(S::default(), self.options.machine), start);
+        let mut shard = Shard::new(S::default(), self.options.machine);
+        shard.first_group_epoch = self.env.first_value(Counter::GroupEpoch) as i32;
+        let mut replay = Replay::new(shard, start);
         while replay.next() < end {
             let batches = log.read(replay.next(), self.options.load_bytes).await?;
             if batches.is_empty() {

@@ -201,6 +201,8 @@ pub struct Shard<S: StateMachine> {
     /// The end offset of the records that the state depends on.
     end: Offset,
     failed_append: Option<FailedAppend>,
+    /// The epoch or generation from which a new group counts on. It is 0 outside a simulation.
+    pub(crate) first_group_epoch: i32,
 }
 
 /// What a decision may use, in addition to the state.
@@ -208,6 +210,7 @@ pub struct Context<'a, S: StateMachine + ?Sized> {
     pub now: Instant,
     pub wall_ms: i64,
     pub config: S::Config,
+    pub(crate) first_group_epoch: i32,
     journal: &'a mut dyn Journal,
     end: &'a mut Offset,
     failed_append: &'a mut Option<FailedAppend>,
@@ -226,7 +229,14 @@ pub struct Decided<S: StateMachine, T> {
 
 impl<S: StateMachine> Shard<S> {
     pub fn new(machine: S, config: S::Config) -> Shard<S> {
-        Shard { machine, config, timers: BTreeSet::new(), end: Offset(0), failed_append: None }
+        Shard {
+            machine,
+            config,
+            timers: BTreeSet::new(),
+            end: Offset(0),
+            failed_append: None,
+            first_group_epoch: 0,
+        }
     }
 
     pub fn machine(&self) -> &S {
@@ -270,6 +280,7 @@ impl<S: StateMachine> Shard<S> {
             now: moment.now,
             wall_ms: moment.wall_ms,
             config: self.config,
+            first_group_epoch: self.first_group_epoch,
             journal,
             end: &mut self.end,
             failed_append: &mut self.failed_append,

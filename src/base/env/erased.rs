@@ -18,6 +18,7 @@ use std::time::Duration;
 use self::clock::DynClock;
 use self::disk::{DynDisk, DynFile};
 use self::net::{DynNet, DynWriter, downcast_writer};
+use super::counter::Counter;
 use super::store::{Store, StoreError, StoreOptions};
 use super::{Env, Task, kerberos, loggers, probe, usage};
 use crate::types::bound::{Bound, Branch};
@@ -102,6 +103,10 @@ impl Env for DynEnv {
 
     fn first_producer_epoch(&self, transactional_id: &str) -> i16 {
         self.0.env.first_producer_epoch(transactional_id)
+    }
+
+    fn first_value(&self, counter: Counter<'_>) -> i64 {
+        self.0.env.first_value(counter)
     }
 
     fn first_release(&self) -> Option<&str> {
@@ -208,6 +213,7 @@ trait EnvObject: Send + Sync {
     fn random_u64(&self) -> u64;
     fn conns_max(&self) -> usize;
     fn first_producer_epoch(&self, transactional_id: &str) -> i16;
+    fn first_value(&self, counter: Counter<'_>) -> i64;
     fn first_release(&self) -> Option<&str>;
     fn on_branch(&self, branch: Branch);
     fn loggers(&self) -> Option<&dyn loggers::Loggers>;
@@ -244,6 +250,10 @@ impl<E: Env> EnvObject for Erased<E> {
 
     fn first_producer_epoch(&self, transactional_id: &str) -> i16 {
         self.0.first_producer_epoch(transactional_id)
+    }
+
+    fn first_value(&self, counter: Counter<'_>) -> i64 {
+        self.0.first_value(counter)
     }
 
     fn first_release(&self) -> Option<&str> {

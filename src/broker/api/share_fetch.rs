@@ -13,6 +13,7 @@ use crate::api::{FileSlice, ReceivedRequest, RequestContext, Response, Stage};
 use crate::delivery::acknowledgement::Acknowledgement;
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::counter::Counter;
 use crate::peers::meters::Traffic;
 use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
@@ -142,7 +143,11 @@ fn update_session(
     let sessions_max = ctx.broker.settings().config.group_share_max_share_sessions as usize;
     let mut sessions = ctx.broker.share_partitions().sessions();
     match request.share_session_epoch {
-        OPEN => sessions.open(member, connection, sessions_max)?,
+        OPEN => {
+            sessions.open(member, connection, sessions_max)?;
+            let first_epoch = ctx.broker.env().first_value(Counter::SessionEpoch) as i32;
+            sessions.allow_first_epoch(member, first_epoch);
+        }
         epoch => sessions.on_request(member, epoch)?,
     }
     sessions.begin_fetch(member, &named, &forgotten)

@@ -31,6 +31,7 @@ use crate::directory::disk_errors::DISK_FULL_RETRY_INTERVAL;
 use crate::directory::name::TopicPartition;
 use crate::directory::startup::{LocatedLogs, LogDirectories};
 use crate::env::clock::Clock;
+use crate::env::counter::Counter;
 use crate::env::erased::{DynEnv, DynTask};
 use crate::env::nonblocking::NodeMutex;
 use crate::env::{Env, probe};
@@ -135,7 +136,8 @@ impl Broker {
                 client_throttle,
                 telemetry: Telemetry::default(),
                 meters,
-                fetch_sessions: FetchSessionCache::new(slots),
+                fetch_sessions: FetchSessionCache::new(slots)
+                    .with_first_epoch(env.first_value(Counter::SessionEpoch) as i32),
                 suspended_fetches: SuspendedFetches::new(),
                 empty_responses: EmptyResponses::default(),
                 beginnings: NodeMutex::default(),

@@ -47,6 +47,8 @@ pub(crate) struct ShareSessions {
 struct Session {
     connection: ConnectionId,
     next_epoch: i32,
+    /// The epoch that the second request may have in place of 1.
+    first_epoch: Option<i32>,
     /// With whether the last response had an error for it.
     partitions: BTreeMap<TopicIdPartition, bool>,
     fetches: usize,
@@ -110,10 +112,24 @@ impl ShareSessions {
         }
         // Members that come together begin with different partitions.
         let (partitions, fetches) = (BTreeMap::new(), self.count());
-        let session =
-            Session { connection, next_epoch: 1, partitions, fetches, turn: None, waiting: None };
+        let session = Session {
+            connection,
+            next_epoch: 1,
+            first_epoch: None,
+            partitions,
+            fetches,
+            turn: None,
+            waiting: None,
+        };
         self.by_member.insert(member.clone(), session);
         Ok(())
+    }
+
+    /// Lets the second request of a session that was just opened have `epoch`, unless that is 0.
+    pub fn allow_first_epoch(&mut self, member: &Member, epoch: i32) {
+        if let Some(session) = self.by_member.get_mut(member) {
+            session.first_epoch = (epoch > 0).then_some(epoch);
+        }
     }
 
     /// Checks and counts the epoch of a request that opens no session.
@@ -121,7 +137,8 @@ impl ShareSessions {
         match self.by_member.get_mut(member) {
             None if epoch != OPEN => Err(ShareSessionError::NotFound),
             Some(_) if epoch == CLOSE => Ok(()),
-            Some(session) if epoch == session.next_epoch => {
+            Some(session) if epoch == session.next_epoch || Some(epoch) == session.first_epoch => {
+                session.first_epoch = None;
                 session.next_epoch = epoch.checked_add(1).unwrap_or(1);
                 Ok(())
             }

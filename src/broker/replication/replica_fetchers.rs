@@ -28,6 +28,7 @@ use crate::client::pool::Peer;
 use crate::config::settings::Settings;
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::counter::Counter;
 use crate::env::nonblocking::{NodeGuard, NodeMutex};
 use crate::partition::Partition;
 use crate::partition::follower::ReplicaFetch;
@@ -501,6 +502,7 @@ impl ReplicaFetchers {
                 self.cluster.on_heard(leader_id);
                 session.accepts_durable_ends |=
                     partitions_of(&response).any(|data| data.accepts_durable_ends);
+                session.first_epoch = self.cluster.env.first_value(Counter::SessionEpoch) as i32;
                 session.on_response(response.session_id);
                 let bytes = partitions_of(&response).map(record_bytes).sum();
                 let ahead = self.ahead_after(&response, session, bytes);

@@ -37,6 +37,15 @@ pub struct Context<'a> {
     /// It is in the quorum's own records, not in the image.
     pub kraft_version: KRaftVersion,
     pub rng: &'a mut Rng,
+    pub(crate) first_values: FirstValues,
+}
+
+/// Where the counters start that the controller hands out. Only a simulation has others than 0.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct FirstValues {
+    pub leader_epoch: i32,
+    pub partition_epoch: i32,
+    pub producer_id: i64,
 }
 
 impl Context<'_> {

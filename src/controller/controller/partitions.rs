@@ -149,7 +149,7 @@ fn create_one(
     };
     context.admit_mutations(additional)?;
     let record = |(index, assignment): (i32, &PartitionAssignment)| {
-        new_record(context.image, topic.id, index, assignment).into()
+        new_record(context, topic.id, index, assignment).into()
     };
     Ok((has..).zip(&assignments).map(record).collect())
 }
@@ -234,13 +234,14 @@ pub fn check_replicas(
 }
 
 pub fn new_record(
-    image: &MetadataImage,
+    context: &Context<'_>,
     topic_id: TopicId,
     partition_id: i32,
     assignment: &PartitionAssignment,
 ) -> PartitionRecord {
     let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect::<Vec<i32>>();
     let leader = assignment.isr.first().expect("an assignment has an active broker");
+    let image = context.image;
     let directories = assignment.replicas.iter().map(|&replica| default_directory(image, replica));
     PartitionRecord {
         partition_id,
@@ -248,8 +249,8 @@ pub fn new_record(
         replicas: ids(&assignment.replicas),
         isr: ids(&assignment.isr),
         leader: leader.0,
-        leader_epoch: 0,
-        partition_epoch: 0,
+        leader_epoch: context.first_values.leader_epoch,
+        partition_epoch: context.first_values.partition_epoch,
         directories: directories.collect(),
         ..PartitionRecord::default()
     }

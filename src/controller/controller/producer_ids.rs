@@ -47,7 +47,7 @@ impl ControllerRequest for AllocateProducerIdsRequest {
 fn first_free_id(context: &Context<'_>) -> i64 {
     let next = context.image.next_producer_id;
     if context.image.restored_producer_id() != Some(next) {
-        return next;
+        return next.max(context.first_values.producer_id);
     }
 
     next.saturating_add(context.wall_ms.max(0).saturating_mul(IDS_PER_MS))

@@ -204,6 +204,7 @@ impl TestController {
             scans: &mut self.scans,
             kraft_version: self.kraft_version.clone(),
             rng: &mut self.rng,
+            first_values: super::context::FirstValues::default(),
         })
     }
 

@@ -209,7 +209,7 @@ fn create_one(context: &mut Context<'_>, topic: &CreatableTopic) -> Result<Creat
     }
     let replication_factor = assignments.first().map_or(0, |first| first.replicas.len());
     for (index, assignment) in (0..).zip(&assignments) {
-        records.push(partitions::new_record(context.image, id, index, assignment).into());
+        records.push(partitions::new_record(context, id, index, assignment).into());
     }
     if !context.access.allows_topic(Operation::DescribeConfigs, &topic.name) {
         let hidden = create_error_result(&topic.name, &ApiError::refused(ErrorCode::None));

@@ -45,6 +45,8 @@ pub struct Raft {
     options: Options,
     control: ControlState,
     epoch: LeaderEpoch,
+    /// The lowest epoch that this replica begins. Only a simulation has another than 0.
+    pub(super) first_epoch: LeaderEpoch,
     leader: Option<NodeId>,
     /// The endpoints that the leader has announced. If there are none, those in the voter set are used.
     leader_endpoints: Vec<VoterEndpoint>,
@@ -191,6 +193,7 @@ impl Raft {
             options,
             control,
             epoch: LeaderEpoch(0),
+            first_epoch: LeaderEpoch(0),
             leader: None,
             leader_endpoints: vec![],
             voted: None,
@@ -665,7 +668,7 @@ impl Raft {
     }
 
     fn next_epoch(&self) -> LeaderEpoch {
-        LeaderEpoch(self.epoch.0.checked_add(1).expect("2^31 elections"))
+        LeaderEpoch(self.epoch.0.checked_add(1).expect("2^31 elections")).max(self.first_epoch)
     }
 
     /// What is durable of this replica, apart from its log.

@@ -105,6 +105,9 @@ impl ClassicGroup {
             return self.wait_for_joins(self.rebalance_timeout_ms().max(STATIC_WAIT_MIN_MS), ctx);
         }
         self.elect_leader();
+        if self.generation == 0 {
+            self.generation = ctx.first_group_epoch;
+        }
         self.generation = self.generation.checked_add(1).unwrap_or(1);
         self.protocol = self.vote();
         self.subscribed = self.read_subscriptions();

@@ -22,6 +22,7 @@ use crate::directory::LogDirectory;
 use crate::directory::name::TopicPartition;
 use crate::directory::startup::{LocatedLog, LocatedLogs, take_log};
 use crate::env::clock::Clock;
+use crate::env::counter::Counter;
 use crate::env::disk::Disk;
 use crate::env::erased::DynEnv;
 use crate::env::{Branches, Env, probe};
@@ -351,9 +352,11 @@ impl Storage {
         let mut synced_end = located.synced_end(name);
         let expiration_ms = i64::from(self.settings().config.producer_id_expiration_ms);
         let config = Arc::new(log_config(config, expiration_ms, self.env.random_u64()));
+        let first_offset = Offset(self.env.first_value(Counter::Offset(&topic.name)));
         let mut retried = false;
         let (RecoveredLog { log, report: recovered, corrupt_segments }, now_ms) = loop {
             let (env, now_ms) = (self.env.clone(), self.env.clock().wall_ms());
+            known.log_start = known.log_start.max(first_offset);
             let state = KnownState { checkpoints: known, synced_end, trusts_base_offsets: false };
             match Log::recover_boxed(env, &path, topic.id, config.clone(), state, now_ms).await {
                 Err(why @ (OpenError::TopicIdMismatch { .. } | OpenError::Deleted { .. }))

@@ -24,6 +24,8 @@ const FOLLOWER_SLOTS_MAX: usize = 16_384;
 
 pub struct FetchSessionCache {
     consumer_slots_max: usize,
+    /// The epoch that the second request of a session may have in place of 1, or 0.
+    first_epoch: i32,
     slots: ArcSwap<Slots>,
     /// Held while `slots` is replaced.
     changing: NodeMutex<()>,
@@ -47,6 +49,8 @@ struct Slot {
 struct SlotState {
     /// The epoch that the next request must have.
     epoch: i32,
+    /// The cache's `first_epoch` until the second request has come, and 0 afterwards.
+    first_epoch: i32,
     used: Instant,
     /// What counts towards `CONSUMER_PARTITIONS_MAX`.
     consumer_partitions: usize,
@@ -60,9 +64,14 @@ impl FetchSessionCache {
         let slots = Slots { consumers: CowMap::default(), followers: CowMap::default() };
         FetchSessionCache {
             consumer_slots_max,
+            first_epoch: 0,
             slots: ArcSwap::from_pointee(slots),
             changing: NodeMutex::default(),
         }
+    }
+
+    pub(crate) fn with_first_epoch(self, first_epoch: i32) -> FetchSessionCache {
+        FetchSessionCache { first_epoch, ..self }
     }
 
     /// As `begin`. Session ids can be guessed, so the session of another principal looks like none.
@@ -175,7 +184,13 @@ impl FetchSessionCache {
         let owner = session.owner.clone();
         let is_follower = session.reader.is_follower();
         let consumer_partitions = session.consumer_partitions();
-        let state = SlotState { epoch: 1, used: now, consumer_partitions, session: Some(session) };
+        let state = SlotState {
+            epoch: 1,
+            first_epoch: self.first_epoch,
+            used: now,
+            consumer_partitions,
+            session: Some(session),
+        };
         let slot = Arc::new(Slot { by_id, owner, is_follower, state: Mutex::new(state) });
 
         self.change(|slots| {
@@ -265,11 +280,12 @@ impl Slot {
             return Err(SessionError::TopicKind);
         }
         let mut state = self.state();
-        if state.epoch != epoch {
+        if state.epoch != epoch && state.first_epoch != epoch {
             return Err(SessionError::InvalidEpoch);
         }
 
         state.epoch = next_epoch(epoch);
+        state.first_epoch = 0;
         state.used = now;
         Ok(state.session.take())
     }

@@ -18,6 +18,8 @@ pub struct FollowerSession {
     id: i32,
     /// The epoch of the next request; 0 asks for a new session.
     epoch: i32,
+    /// The epoch that the second request of a session has in place of 1, or 0.
+    pub first_epoch: i32,
     /// The partitions of the session, as the leader knows them.
     remembered: PartitionMap<TopicIdPartition, SessionPartition>,
     /// Those whose last request has not acknowledged all records before its offset.
@@ -94,7 +96,11 @@ impl FollowerSession {
             return self.reset();
         }
         self.id = session_id;
-        self.epoch = if self.epoch == i32::MAX { 1 } else { self.epoch + 1 };
+        self.epoch = match self.epoch {
+            0 => self.first_epoch.max(1),
+            i32::MAX => 1,
+            epoch => epoch + 1,
+        };
     }
 
     pub fn on_answered(&mut self, id: TopicIdPartition, offsets: LeaderOffsets) {

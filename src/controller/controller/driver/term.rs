@@ -11,7 +11,7 @@ use crate::client::envelope::Caller;
 use crate::config::layers::Layers;
 use crate::controller::audited;
 use crate::controller::broker_heartbeat::{self, Suspect};
-use crate::controller::context::{Context, Rng, Settings};
+use crate::controller::context::{Context, FirstValues, Rng, Settings};
 use crate::controller::driver::StartError;
 use crate::controller::heartbeat_scans::HeartbeatScans;
 use crate::controller::mutation_quota::{MutationQuota, OverQuota};
@@ -20,6 +20,7 @@ use crate::controller::request::{ControllerError, ControllerResult, Operation, R
 use crate::controller::sessions::Sessions;
 use crate::controller::topics::BATCH_RECORDS_MAX;
 use crate::env::clock::Clock;
+use crate::env::counter::Counter;
 use crate::env::erased::DynEnv;
 use crate::env::{Branches, Env};
 use crate::metadata::authorizer::{Access, Authorizer};
@@ -47,6 +48,7 @@ pub struct Term {
     replay: Replay,
     layers: Layers,
     rng: Rng,
+    first_values: FirstValues,
     mutations: MutationQuota,
     scans: HeartbeatScans,
     authorizer: Arc<Authorizer>,
@@ -85,6 +87,11 @@ impl Term {
             check_suspects_at: None,
             replay,
             rng: Rng::new(env.random_u64()),
+            first_values: FirstValues {
+                leader_epoch: env.first_value(Counter::LeaderEpoch) as i32,
+                partition_epoch: env.first_value(Counter::PartitionEpoch) as i32,
+                producer_id: env.first_value(Counter::ProducerId),
+            },
             mutations: MutationQuota::new(&settings.layers),
             scans: HeartbeatScans::default(),
             pending: VecDeque::new(),
@@ -240,6 +247,7 @@ impl Term {
             scans: &mut self.scans,
             kraft_version,
             rng: &mut self.rng,
+            first_values: self.first_values,
         };
         (context, &mut self.tasks)
     }

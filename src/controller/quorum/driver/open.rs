@@ -16,6 +16,7 @@ use crate::directory::flusher::{FlushFlags, Flusher};
 use crate::directory::reserve::ReserveUse;
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::counter::Counter;
 use crate::env::disk::Disk;
 use crate::env::erased::DynEnv;
 use crate::log::Log;
@@ -107,6 +108,7 @@ impl Quorum {
         let control = options.control_before_log(snapshot.as_ref(), state_known);
         let seed = env.random_u64();
         let mut raft = Raft::new(options.me, options.raft, control, log_end, recovery_point, seed);
+        raft.first_epoch.0 = env.first_value(Counter::QuorumEpoch) as i32;
         raft.on_committed_before(options.committed_end);
         if snapshot.is_some() && log_end.end == Offset(0) && is_restored(disk, &options)? {
             raft.on_restored(&mut state);

@@ -21,6 +21,7 @@ pub struct Draft<'a, P: Protocol> {
     group: &'a mut AssignedGroup<P>,
     image: Arc<MetadataImage>,
     config: GroupConfig,
+    first_epoch: i32,
     /// For the log, in order.
     records: Vec<Change<P>>,
     /// Each takes back the record at the same place.
@@ -42,7 +43,8 @@ impl<P: Protocol> Draft<'_, P> {
         ctx: &GroupContext<'_>,
     ) -> Draft<'a, P> {
         let (image, config) = (image.clone(), ctx.config);
-        Draft { group, image, config, records: Vec::new(), before: Vec::new() }
+        let first_epoch = ctx.first_group_epoch;
+        Draft { group, image, config, first_epoch, records: Vec::new(), before: Vec::new() }
     }
 
     pub fn apply(&mut self, record: Change<P>) {
@@ -98,7 +100,9 @@ impl<P: Protocol> Draft<'_, P> {
         if !is_changed && inputs == self.inputs {
             return;
         }
-        let epoch = self.epoch.checked_add(1).unwrap_or_else(|| {
+        let is_new = self.epoch == FIRST_EPOCH;
+        let last = if is_new { self.first_epoch.max(FIRST_EPOCH) } else { self.epoch };
+        let epoch = last.checked_add(1).unwrap_or_else(|| {
             // After the last epoch the count begins again. Members follow, as they do to any other epoch.
             self.apply(Change::target_epoch(FIRST_EPOCH, 0));
             FIRST_EPOCH + 1
