@@ -22,6 +22,32 @@ pub enum Feature {
     Schemas,
 }
 
+/// The one subsystem that a tiny world tests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Focus {
+    /// Appends, reads, retention and recovery on one node.
+    Log,
+    /// A model knows each correct response of one node.
+    Protocol,
+    Replication,
+    /// Topics come and go, replicas move, and voters change.
+    Metadata,
+    /// An operator runs the code of the commands.
+    Commands,
+    Compaction,
+    ClassicGroups,
+    ConsumerGroups,
+    Transactions,
+    Queues,
+    Streams,
+    Tiers,
+    Backup,
+    Logins,
+    Monitoring,
+    Schemas,
+}
+
 impl Feature {
     pub fn all() -> &'static [Feature] {
         Feature::value_variants()

@@ -143,6 +143,9 @@ pub struct Plan {
     /// It was drawn as a small world, which has only the wanted features.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_small: bool,
+    /// The subsystem of a tiny world, which counts as a small one, too. A run does not read this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub focus: Option<features::Focus>,
     /// In the order of their host numbers; clients come behind them.
     pub nodes: Vec<NodePlan>,
     /// What all nodes are told, by Kafka's names. A node's own options come on top.

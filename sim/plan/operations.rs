@@ -63,10 +63,12 @@ impl Operation {
 
 impl Plan {
     pub(super) fn draw_operations(&mut self, prng: &mut Prng) {
-        if !self.wanted.is_empty() || !prng.happens(WITH_OPERATOR) {
-            return;
+        if self.wanted.is_empty() && prng.happens(WITH_OPERATOR) {
+            self.add_operations(prng);
         }
+    }
 
+    pub(super) fn add_operations(&mut self, prng: &mut Prng) {
         self.draw_transaction_options(prng);
         // A transaction can only hang if the broker does not ask its coordinator.
         self.options.insert(VERIFICATION.to_owned(), "false".to_owned());

@@ -359,7 +359,7 @@ pub fn models(streams: PrngStreams, plan: &Plan) -> Vec<ModelPlan> {
     (1..=count).map(|number| model(&mut streams(number), plan)).collect()
 }
 
-fn model(prng: &mut Prng, plan: &Plan) -> ModelPlan {
+pub fn model(prng: &mut Prng, plan: &Plan) -> ModelPlan {
     const ACTIONS: [(ModelAction, usize); 11] = [
         (ModelAction::Produce, 8),
         (ModelAction::Fetch, 6),

@@ -105,12 +105,16 @@ pub fn draw(prng: &mut Prng, plan: &Plan) -> Vec<PlannedFault> {
     faults
 }
 
+/// When the faults of a small or tiny world strike, and for how long at most.
+pub struct Rhythm {
+    pub first_at_ms: u64,
+    pub pause_ms: Range<u64>,
+    pub lasts_ms: Range<u64>,
+}
+
 /// Adds the faults of a small world. Most of them cause a failover, and a kill may follow at some
 /// step of that.
-pub fn add_every_second(prng: &mut Prng, plan: &mut Plan) {
-    const FIRST_AT_MS: u64 = 1500;
-    const PAUSE_MS: Range<u64> = 1..2400;
-    const LASTS_MS: Range<u64> = 500..2500;
+pub fn add_in_rhythm(prng: &mut Prng, plan: &mut Plan, rhythm: &Rhythm) {
     const FAILOVERS: [Class; 5] =
         [Class::Crash, Class::PowerLoss, Class::Stop, Class::Pause, Class::Partition];
     const STEPS: [Window; 6] = [
@@ -126,7 +130,7 @@ pub fn add_every_second(prng: &mut Prng, plan: &mut Plan) {
     classes.extend((0..3).map(|_| *prng.pick(&FAILOVERS)));
 
     let mut drawn = FaultDraw { plan, faults: vec![] };
-    let mut at_ms = FIRST_AT_MS;
+    let mut at_ms = rhythm.first_at_ms;
     while at_ms < plan.lasts_ms {
         let first = drawn.faults.len();
         let class = *prng.pick(&classes);
@@ -135,15 +139,16 @@ pub fn add_every_second(prng: &mut Prng, plan: &mut Plan) {
         if prng.happens(0.25) {
             let node = prng.index(plan.nodes.len());
             let class = *prng.pick(&[Class::Crash, Class::PowerLoss]);
-            let step = *prng.pick(&STEPS);
+            // A single node has no failover.
+            let step = if plan.nodes.len() > 1 { *prng.pick(&STEPS) } else { Window::RareStep };
             drawn.push(at_ms, Some(trigger_in(prng, step)), kills(prng, class, node));
         }
 
-        let lasts_ms_max = prng.between(LASTS_MS);
+        let lasts_ms_max = prng.between(rhythm.lasts_ms.clone());
         for lasts_ms in drawn.faults[first..].iter_mut().filter_map(|new| new.fault.lasts_ms()) {
             *lasts_ms = lasts_ms_max.min(*lasts_ms);
         }
-        at_ms += prng.between(PAUSE_MS);
+        at_ms += prng.between(rhythm.pause_ms.clone());
     }
 
     let mut added = drawn.faults;

@@ -4,18 +4,20 @@
 //! one spends its time on failovers and recoveries, and on a second fault soon after them.
 
 use super::clients::{self, Swarm};
-use super::faults;
+use super::faults::{self, Rhythm};
 use crate::net::link::Link;
 use crate::plan::Plan;
 use crate::plan::features::Feature;
 use crate::prng::{Prng, Subsystem};
 
-/// Small worlds cost less, so this share of the seeds gives them about half of the CPU time.
+/// Of the seeds that are not tiny. Small worlds then take about as much CPU time as large plans.
 const SHARE: f64 = 2.0 / 3.0;
 const NODES: usize = 3;
 
 /// A shorter run would end before its first faults.
 const LASTS_MS_MIN: u64 = 5000;
+
+const RHYTHM: Rhythm = Rhythm { first_at_ms: 1500, pause_ms: 1..2400, lasts_ms: 500..2500 };
 
 /// The features that keep state in logs or in the store. `None` leaves only replication.
 const FEATURES: [Option<Feature>; 12] = [
@@ -66,7 +68,7 @@ impl Plan {
         plan.link = Link::FAST;
         plan.draw_one_partition(prng, &stream);
 
-        faults::add_every_second(&mut stream(2, 0), &mut plan);
+        faults::add_in_rhythm(&mut stream(2, 0), &mut plan, &RHYTHM);
         faults::add_lateness(&mut stream(242, 0), &mut plan);
         plan.draw_coordinated(&stream);
         plan.draw_rare_settings(&stream);
@@ -96,12 +98,7 @@ impl Plan {
         self.topics.truncate(1);
         self.topics[0].partitions = 1;
 
-        while self.options.get("default.replication.factor").is_none_or(|factor| factor == "1") {
-            self.draw_cluster_options(prng);
-        }
-        for (name, value) in TIMEOUTS {
-            self.options.insert(name.to_owned(), value.to_owned());
-        }
+        self.draw_quick_cluster(prng);
 
         self.producers = clients::producers(&|number| stream(1, number), self);
         self.producers.truncate(2);
@@ -114,8 +111,18 @@ impl Plan {
         self.draw_moves(&mut stream(14, 0), &mut stream(15, 0));
     }
 
+    /// Its topics have several replicas, and its failovers are quick.
+    pub(super) fn draw_quick_cluster(&mut self, prng: &mut Prng) {
+        while self.options.get("default.replication.factor").is_none_or(|factor| factor == "1") {
+            self.draw_cluster_options(prng);
+        }
+        for (name, value) in TIMEOUTS {
+            self.options.insert(name.to_owned(), value.to_owned());
+        }
+    }
+
     /// All nodes are healed at once, and nobody waits for background work.
-    fn draw_short_end(&mut self, prng: &mut Prng) {
+    pub(super) fn draw_short_end(&mut self, prng: &mut Prng) {
         self.draw_ends(prng);
         self.core.clear();
         self.idles = false;
@@ -146,10 +153,10 @@ mod tests {
     }
 
     #[test]
-    fn nine_runs_in_ten_have_the_short_end() {
+    fn most_runs_have_the_short_end() {
         let plans = (0..1000).map(|seed| Plan::draw_with(seed, 20_000, None, &[]));
         let short = plans.filter(|plan| plan.ends_early || plan.has_no_budget).count();
 
-        assert!((870..940).contains(&short), "{short}");
+        assert!((970..1000).contains(&short), "{short}");
     }
 }

@@ -38,6 +38,16 @@ pub fn draw(streams: PrngStreams, plan: &Plan) -> Vec<TransactorPlan> {
     drawn.collect()
 }
 
+/// Two writers can fence each other, and so can two that copy.
+pub fn keep_two_of_each_kind(transactors: &mut Vec<TransactorPlan>) {
+    let (mut copying, mut writing): (Vec<_>, Vec<_>) =
+        transactors.drain(..).partition(|transactor| transactor.copies);
+
+    writing.truncate(2);
+    copying.truncate(2);
+    transactors.extend(writing.into_iter().chain(copying));
+}
+
 /// Now and then a member loses its partitions before a transaction, or while its offsets are pending.
 fn stall_past_session(member: &mut TransactorPlan, prng: &mut Prng) {
     for planned in &mut member.transactions {
