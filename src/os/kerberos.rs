@@ -6,6 +6,8 @@
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::io;
 use std::ptr::{null, null_mut};
+use std::sync::{Once, PoisonError, RwLock, RwLockReadGuard};
+use std::time::Duration;
 
 use crate::env::kerberos::{Context, Identity, Kerberos};
 
@@ -71,6 +73,30 @@ unsafe extern "C" {
     fn krb5_free_context(context: Handle);
 }
 
+/// Each call into the library shares this lock. The exit of the process takes it for good.
+static CALLS: RwLock<()> = RwLock::new(());
+
+/// The exit waits so many milliseconds for running calls. A longer call waits for the KDC.
+const EXIT_WAIT_MS_MAX: u32 = 1000;
+
+/// Keeps the process from running the library's destructors. They abort it if another thread is in the library.
+fn enter_library() -> RwLockReadGuard<'static, ()> {
+    static REGISTERED: Once = Once::new();
+
+    // SAFETY: the handler does not unwind. It runs before the destructors of shared libraries.
+    REGISTERED.call_once(|| _ = unsafe { libc::atexit(end_calls) });
+    CALLS.read().unwrap_or_else(PoisonError::into_inner)
+}
+
+extern "C" fn end_calls() {
+    for _ in 0..EXIT_WAIT_MS_MAX {
+        if let Ok(guard) = CALLS.try_write() {
+            return std::mem::forget(guard);
+        }
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
 pub(super) struct SystemKerberos;
 
 impl Kerberos for SystemKerberos {
@@ -109,6 +135,7 @@ impl Name {
 
 impl Drop for Name {
     fn drop(&mut self) {
+        let _entered = enter_library();
         // SAFETY: the handle is ours, or null, which is ignored.
         unsafe { gss_release_name(&mut 0, &mut self.0) };
     }
@@ -203,6 +230,7 @@ impl Context for SystemContext {
 
     fn default_realm(&self) -> String {
         let (mut context, mut realm, mut text) = (null_mut(), null_mut(), String::new());
+        let _entered = enter_library();
         // SAFETY: each pointer is used only after the call that sets it has succeeded, and is freed once.
         unsafe {
             if krb5_init_context(&mut context) == 0 {
@@ -219,6 +247,7 @@ impl Context for SystemContext {
 
 impl Drop for SystemContext {
     fn drop(&mut self) {
+        let _entered = enter_library();
         // SAFETY: both handles are ours, or null, which is ignored.
         unsafe {
             gss_delete_sec_context(&mut 0, &mut self.context, null_mut());
@@ -234,6 +263,7 @@ fn input(bytes: &[u8]) -> Buffer {
 
 /// Runs a function of the library, and returns its status if that is a success.
 fn call(function: impl FnOnce(*mut u32) -> u32) -> io::Result<u32> {
+    let _entered = enter_library();
     let mut minor = 0;
     match function(&mut minor) {
         major @ (0 | CONTINUE_NEEDED) => Ok(major),
@@ -257,6 +287,7 @@ fn output(function: impl FnOnce(*mut u32, *mut Buffer) -> u32) -> io::Result<(Ve
 }
 
 fn filled<T>(function: impl FnOnce(*mut Buffer) -> T) -> (Vec<u8>, T) {
+    let _entered = enter_library();
     let mut buffer = Buffer { len: 0, bytes: null_mut() };
     let result = function(&mut buffer);
     if buffer.bytes.is_null() {
