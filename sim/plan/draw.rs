@@ -321,6 +321,7 @@ impl Plan {
             idles: stream(16, 0).happens(IDLES_AT_END),
             last_kill: Some(last_power_loss(configuration)),
             ends_early: false,
+            skips_inspection: false,
             drills: vec![],
             canary: false,
             watch: None,

@@ -238,6 +238,9 @@ pub struct Plan {
     /// Nobody waits for background work and leaks after the last reading. That takes minutes of an idle cluster.
     #[serde(default)]
     pub ends_early: bool,
+    /// The inspector does not come. Its questions are a third of the work of a tiny world.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skips_inspection: bool,
     /// After all other checks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(deserialize_with = "drills::read_drills")]

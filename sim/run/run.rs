@@ -317,8 +317,10 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
 async fn inspect(world: &World, plan: &Plan, observers: &Observers) -> Result<(), Failure> {
     let Observers { workload, budget, checker, operator, .. } = observers;
     wait_for_votes(world, checker, plan).await?;
-    start_client(world, workload, Role::Inspector);
-    wait_for_clients(world, operator, budget, workload, || true).await?;
+    if !plan.skips_inspection {
+        start_client(world, workload, Role::Inspector);
+        wait_for_clients(world, operator, budget, workload, || true).await?;
+    }
 
     if !plan.ends_early {
         check_at_rest(world, checker, plan).await.map_err(violation_failure)?;

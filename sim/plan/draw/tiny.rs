@@ -51,6 +51,9 @@ const ON_ONE_NODE: f64 = 0.5;
 /// The last kill tests the recovery, but takes as long as a fault and its failover.
 const WITH_LAST_KILL: f64 = 0.5;
 
+/// The inspector asks the same questions in each run, and no fault strikes meanwhile.
+const WITH_INSPECTION: f64 = 0.15;
+
 /// The library's consumers are six more clients.
 const WITH_LIBRARY: f64 = 0.25;
 
@@ -125,6 +128,7 @@ impl Plan {
         plan.draw_unnoticed_options(&mut stream(244, 0));
 
         plan.draw_short_end(&mut stream(8, 0));
+        plan.skips_inspection = !prng.happens(WITH_INSPECTION);
         if !prng.happens(WITH_LAST_KILL) {
             plan.last_stop = false;
             plan.last_kill = None;
