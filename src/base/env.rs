@@ -91,6 +91,12 @@ pub trait Env: Clone + Send + Sync + 'static {
         bound.in_production()
     }
 
+    /// One of `Bound::TIMES`.
+    #[doc(hidden)]
+    fn duration(&self, bound: Bound) -> Duration {
+        Duration::from_millis(self.bound(bound) as u64)
+    }
+
     /// Reports a rare branch to the simulator.
     #[doc(hidden)]
     fn on_branch(&self, _branch: Branch) {}

@@ -50,8 +50,6 @@ const LOAD_RETRY: Duration = Duration::from_secs(1);
 const LOAD_COMMIT_WAIT: Duration = Duration::from_secs(1);
 /// The state is measured at most so often.
 const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(1);
-/// Deletions cause no measurement, so a state that counts as trouble is measured this often.
-const SHORTAGE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A partition that this node leads, in one leader epoch. The broker implements this.
 pub trait Log: Send + Sync + 'static {
@@ -648,7 +646,8 @@ impl<S: StateMachine + Default, L: Log> Coordinator<S, L> {
         loop {
             let due = self.measurement_due.notified();
             if self.memory.is_above_half() {
-                let _elapsed = self.env.clock().timeout(SHORTAGE_CHECK_INTERVAL, due).await;
+                let interval = self.env.duration(Bound::MemoryShortageCheck);
+                let _elapsed = self.env.clock().timeout(interval, due).await;
             } else {
                 due.await;
             }

@@ -14,7 +14,7 @@ use self::connections::{ConnectionSlot, Connections, Origin, TooManyConnections}
 use self::log_limiter::LogLimiter;
 use self::logins::Logins;
 use self::memory::RequestMemory;
-use self::pending::{LOGIN_WAIT_MAX, Pending, PendingPeers};
+use self::pending::{Pending, PendingPeers};
 use self::security::SecurityError;
 use self::shutdown::Shutdown;
 use crate::api::ListenerInfo;
@@ -27,6 +27,7 @@ use crate::env::erased::net::{DynConn, DynListener};
 use crate::env::net::{Conn, Listener, Net};
 use crate::security::budget::{Budget, LARGE_LOGIN_FRAMES};
 use crate::types::address::format_address;
+use crate::types::bound::Bound;
 
 mod audit;
 mod catch_up;
@@ -415,9 +416,10 @@ async fn serve(
     let established = Box::pin(async {
         let establishing = handshake::establish(&shared, &listener, conn, full.is_some());
         let Some(pending) = pending else { return establishing.await };
+        let wait_max = shared.env.duration(Bound::Login);
         tokio::select! {
             biased;
-            done = pending.run(shared.env.clock(), LOGIN_WAIT_MAX, establishing) => done?,
+            done = pending.run(shared.env.clock(), wait_max, establishing) => done?,
             () = shared.shutdown.wait() => Err(CloseReason::Shutdown),
         }
     });

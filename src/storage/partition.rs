@@ -44,6 +44,7 @@ use crate::partition::tier::RemoteState;
 use crate::partition::unknown_producers::UnknownProducers;
 use crate::partition::verification::Verifications;
 use crate::partition::waiters::{WaiterId, Waiters};
+use crate::types::bound::Bound;
 use crate::types::{BrokerEpoch, NodeId, Offset, TopicId, TopicIdPartition};
 
 mod blocked;
@@ -320,7 +321,7 @@ impl Partition {
         let now = self.env.clock().now();
         let mut state = self.lock();
         state.replica.on_isr_from_controller(registration);
-        state.await_store_end(registration, now);
+        state.await_store_end(registration, now.after(self.env.duration(Bound::StoreEndWait)));
         state.is_under_replicated = registration.isr.len() < registration.replicas.len();
         self.apply(&mut state, |replica, effects| {
             replica.on_registration(registration, active, now, effects);

@@ -46,8 +46,8 @@ struct Parts {
     clock: DynClock,
     net: DynNet,
     disk: DynDisk,
-    /// In the order of `Bound::ALL`. Some are read for each request.
-    bounds: [usize; Bound::ALL.len()],
+    /// In the order of `Bound::VARIANTS`. Some are read for each request.
+    bounds: [usize; Bound::VARIANTS.len()],
     env: Box<dyn EnvObject>,
 }
 
@@ -63,7 +63,7 @@ impl DynEnv {
             clock: DynClock::new(env.clock().clone()),
             net: DynNet::new(env.net().clone()),
             disk: DynDisk::new(env.disk().clone()),
-            bounds: std::array::from_fn(|at| env.bound(Bound::ALL[at])),
+            bounds: std::array::from_fn(|at| env.bound(Bound::VARIANTS[at])),
             env: Box::new(Erased(env)),
         }))
     }

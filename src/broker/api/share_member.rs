@@ -20,12 +20,11 @@ use crate::queues::share_partitions::{EndedBy, GroupOptions, Inactive, SharePart
 use crate::queues::share_sessions::{ConnectionId, Member};
 use crate::security::acl::Operation;
 use crate::to_code::ToCode;
+use crate::types::bound::Bound;
 use crate::types::{LeaderEpoch, TopicIdPartition};
 
 /// The length of a UUID with its hyphens.
 const MEMBER_ID_CHARS_MAX: usize = 36;
-/// How long a response waits for the share coordinator. The write goes on after it.
-const WRITE_WAIT: Duration = Duration::from_secs(10);
 
 pub(super) type Acknowledgements = BTreeMap<TopicIdPartition, Vec<Acknowledgement>>;
 /// A leader's id, host, port and rack.
@@ -194,7 +193,8 @@ impl<'a> ShareMember<'a> {
         begun: Vec<Result<(Arc<SharePartition>, WriteId), Failure>>,
     ) -> Vec<Result<(), Failure>> {
         let clock = self.ctx.broker.env().clock();
-        let (deadline, mut results) = (clock.now().after(WRITE_WAIT), Vec::new());
+        let deadline = clock.now().after(self.ctx.broker.env().duration(Bound::ShareWriteWait));
+        let mut results = Vec::new();
         for begun in begun {
             let written = async {
                 let (share, write) = begun?;

@@ -19,14 +19,14 @@ use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::net::Net;
 use crate::peers::contacts::epoch_check_timeout;
+use crate::types::bound::Bound;
 
 const PROBED_BROKERS_MAX: usize = 32;
-/// For so long it serves no Metadata, so that clients turn to other brokers. Those that stay have found none.
-const REDIRECTS_FOR: Duration = Duration::from_secs(10);
 
 pub(super) fn is_newly_isolated(broker: &Broker) -> bool {
     broker.storage.is_isolated.load(Ordering::Relaxed)
-        && broker.env().clock().now().since(*broker.isolated_at.lock()) < REDIRECTS_FOR
+        && broker.env().clock().now().since(*broker.isolated_at.lock())
+            < broker.env().duration(Bound::IsolationRedirects)
 }
 
 pub(super) struct IsolationCheck {

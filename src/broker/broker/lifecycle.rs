@@ -53,6 +53,7 @@ use crate::storage::throttle::ReplicationThrottle;
 use crate::storage::{Change, OnChange, Storage};
 use crate::tiers::backup::Backup;
 use crate::tiers::tiering::Tiering;
+use crate::types::bound::Bound;
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{BrokerEpoch, NodeId};
 
@@ -88,7 +89,7 @@ impl Broker {
         peers.confirm_cluster();
         let quotas = ReplicationQuotas::resolve(&layers).unwrap_or_default();
         let client_throttle = Arc::new(ClientThrottle::new(&config));
-        let slots = config.max_incremental_fetch_session_cache_slots.max(0) as usize;
+        let fetch_sessions = fetch_session_cache(env, &config);
         let cluster = Arc::new(ClusterView {
             env: env.clone(),
             node: NodeId(config.node_id),
@@ -136,8 +137,7 @@ impl Broker {
                 client_throttle,
                 telemetry: Telemetry::default(),
                 meters,
-                fetch_sessions: FetchSessionCache::new(slots)
-                    .with_first_epoch(env.first_value(Counter::SessionEpoch) as i32),
+                fetch_sessions,
                 suspended_fetches: SuspendedFetches::new(),
                 empty_responses: EmptyResponses::default(),
                 beginnings: NodeMutex::default(),
@@ -322,4 +322,10 @@ impl Broker {
         };
         self.storage.stop(unclosed, durable).await;
     }
+}
+
+fn fetch_session_cache(env: &DynEnv, config: &BrokerConfig) -> FetchSessionCache {
+    let slots = config.max_incremental_fetch_session_cache_slots.max(0) as usize;
+    FetchSessionCache::new(slots, env.duration(Bound::IdleFetchSession))
+        .with_first_epoch(env.first_value(Counter::SessionEpoch) as i32)
 }

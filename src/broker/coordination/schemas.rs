@@ -44,6 +44,7 @@ use crate::schema::content::SchemaKey;
 use crate::schema::rest::{Call, Error, Method, Reply, code};
 use crate::security::acl::Operation;
 use crate::security::principal::Principal;
+use crate::types::bound::Bound;
 use crate::types::{NodeId, TopicId};
 
 mod cache;
@@ -51,9 +52,6 @@ mod confirmation;
 mod leader;
 pub(crate) mod resolution;
 
-/// How long a call waits for a leader and its answer.
-const WAIT_MAX: Duration = Duration::from_secs(10);
-const COMMIT_WAIT_MAX: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Connections to the leader. Each carries one call at a time.
 const LANES: u32 = 8;
@@ -120,7 +118,7 @@ impl Schemas {
             topic: TOPIC,
             machine: (),
             compression: Codec::None.into(),
-            commit_timeout: COMMIT_WAIT_MAX,
+            commit_timeout: cluster.env.duration(Bound::SchemaCommit),
             load_bytes: LOAD_BYTES,
             memory_bytes_max: cluster.settings().config.coordinator_memory_max_bytes as usize,
         };
@@ -204,7 +202,11 @@ impl Schemas {
             return self.serve_by_id(user, key, view).await;
         }
 
-        self.retry(WAIT_MAX, || Box::pin(self.attempt(user, call, &request))).await
+        self.retry(self.wait_max(), || Box::pin(self.attempt(user, call, &request))).await
+    }
+
+    fn wait_max(&self) -> Duration {
+        self.cluster.env.duration(Bound::SchemaCall)
     }
 
     /// Tools tell registries apart by it. A cluster has one registry, which has Confluent's default name.
@@ -218,7 +220,7 @@ impl Schemas {
         let access = self.access(user);
         let mut found = self.resolve_here(key).await?;
         if found.as_ref().is_some_and(|schema| !resolution::may_read(&access, schema)) {
-            found = self.ask_leader(key, resolution::Freshness::Confirmed, WAIT_MAX).await?;
+            found = self.ask_leader(key, resolution::Freshness::Confirmed, self.wait_max()).await?;
         }
 
         let schema = found.ok_or_else(|| no_schema(key))?;
@@ -316,7 +318,7 @@ impl Schemas {
 
         let sent = self
             .cluster
-            .call_peer_in_lane(&peer, purpose, lane, PeerCall::Schemas(call), WAIT_MAX)
+            .call_peer_in_lane(&peer, purpose, lane, PeerCall::Schemas(call), self.wait_max())
             .await;
         sent.map_err(|error| {
             let message =

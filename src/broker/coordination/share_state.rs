@@ -21,11 +21,10 @@ use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::Request;
 use crate::types::NodeId;
+use crate::types::bound::Bound;
 
 pub(crate) mod calls;
 
-/// How long a call looks for its coordinator, and waits for another broker.
-const TIME_LIMIT: Duration = Duration::from_secs(5);
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
 /// The result of an item whose outcome is unknown.
@@ -137,7 +136,8 @@ async fn call<C: StateCall>(
     items: Vec<(ShareKey, C)>,
 ) -> Results<C::Output> {
     let clock = node.cluster.env.clock();
-    let (deadline, mut backoff) = (clock.now().after(TIME_LIMIT), BACKOFF_MIN);
+    let deadline = clock.now().after(node.cluster.env.duration(Bound::ShareStateCall));
+    let mut backoff = BACKOFF_MIN;
     let mut results = vec![Err(UNAVAILABLE); items.len()];
     let mut open = Vec::from_iter(0..items.len());
     while !open.is_empty() && clock.now() < deadline {

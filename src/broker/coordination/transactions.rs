@@ -29,14 +29,13 @@ use crate::protocol::messages::add_partitions_to_txn_response::{
 use crate::protocol::records::compression::Compression;
 use crate::protocol::wire::Text;
 use crate::types::ProducerId;
+use crate::types::bound::Bound;
 
 pub type TransactionCoordinator = Coordinator<Transactions, LedPartition>;
 
 /// The partitions that are not in the transaction, once the decision is committed.
 pub type BegunJoin = (Result<TopicPartitions, ErrorCode>, Uncommitted<Transactions, LedPartition>);
 
-/// How long the records of a decision may wait for the in-sync replicas.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause before another coordinator is asked again whether the previous transaction has ended. It is half
 /// of the time so far, within these bounds.
 const JOIN_BACKOFF_MIN: Duration = Duration::from_millis(1);
@@ -64,7 +63,7 @@ pub(super) fn transaction_coordinator(
             topic: transaction::TOPIC,
             machine,
             compression: Compression::default(),
-            commit_timeout: COMMIT_TIMEOUT,
+            commit_timeout: env.duration(Bound::TransactionCommit),
             load_bytes: config.transaction_state_log_load_buffer_size.max(1) as u32,
             memory_bytes_max: config.coordinator_memory_max_bytes as usize,
         },

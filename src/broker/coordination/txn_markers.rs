@@ -35,6 +35,7 @@ use crate::protocol::messages::write_txn_markers_response::{
 };
 use crate::protocol::wire::Text;
 use crate::to_code::ToCode;
+use crate::types::bound::Bound;
 use crate::types::cold::ColdCollect;
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{Instant, NodeId, Offset};
@@ -43,8 +44,6 @@ const LOG_TARGET: &str = "ottla::broker::txn_markers";
 
 /// The pause before a marker is sent again.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
-/// How long a marker may wait for the in-sync replicas of its partition.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Thousands of transactions may wait for one partition. At most one of them is logged in this time.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// The transaction version since which the end of a transaction raises the producer epoch.
@@ -375,8 +374,8 @@ impl Coordinators {
     pub async fn marker_committed(&self, written: WrittenMarker) -> ErrorCode {
         match written {
             WrittenMarker::Records { led, end, code } => {
-                let committed =
-                    self.cluster.env.clock().timeout(COMMIT_TIMEOUT, led.committed(end));
+                let wait_max = self.cluster.env.duration(Bound::MarkerCommit);
+                let committed = self.cluster.env.clock().timeout(wait_max, led.committed(end));
                 match committed.await {
                     Ok(committed) => committed.map_or_else(|error| error.to_code(), |()| code),
                     Err(_) => ErrorCode::RequestTimedOut,

@@ -7,7 +7,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
 
 use ottla_base::{debug, info, warn};
 use tokio::sync::oneshot;
@@ -24,7 +23,6 @@ use crate::types::retry_warning::RetryWarning;
 
 const LOG_TARGET: &str = "ottla::broker::batched_calls";
 
-const TIME_LIMIT: Duration = Duration::from_secs(30);
 /// Requests in flight to one broker.
 const LANES: u8 = 16;
 /// Requests in flight that wait for the same logs. With two, an item need not wait for the commit of another.
@@ -135,7 +133,8 @@ impl<C: BatchedCall> BatchedCalls<C> {
         let (items, mut senders): (Vec<C::Item>, BTreeMap<_, _>) =
             batch.into_iter().map(|it| (it.item, (it.key, it.sender))).unzip();
         let request = C::request(items);
-        let call = self.pool.call_in_lane(to, C::PURPOSE, lane.into(), &request, TIME_LIMIT);
+        let wait_max = self.env.duration(Bound::BatchedCall);
+        let call = self.pool.call_in_lane(to, C::PURPOSE, lane.into(), &request, wait_max);
         let results = match call.await {
             Ok((_, response)) => C::results(&request, response),
             Err(error @ CallError::Encode(EncodeError::Lacks { .. })) => {

@@ -26,11 +26,10 @@ use crate::protocol::messages::create_topics_request::{
 };
 use crate::protocol::wire::Text;
 use crate::types::Instant;
+use crate::types::bound::Bound;
 
 const LOG_TARGET: &str = "ottla::broker::on_demand";
 
-/// Bounds the topics that are being created on demand. One request may name any number of them.
-const TOPICS_BEING_CREATED_MAX: usize = 1000;
 /// Partitions of all topics in one request to the controller, which creates all of them or none.
 const CREATED_PARTITIONS_MAX: usize = 5000;
 
@@ -71,7 +70,7 @@ impl OnDemandTopics {
         let mut names = Vec::new();
         let mut state = self.on_demand();
         for name in missing {
-            if state.being_created.len() >= TOPICS_BEING_CREATED_MAX {
+            if state.being_created.len() >= self.cluster.env.bound(Bound::TopicsBeingCreated) {
                 break;
             }
             if state.being_created.insert(name.to_owned()) {

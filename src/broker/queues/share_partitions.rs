@@ -27,6 +27,7 @@ use crate::partition::waiters::{WaiterId, Waiters};
 use crate::protocol::wire::Text;
 use crate::queues::Queues;
 use crate::queues::share_sessions::{Member, ShareSessions};
+use crate::types::bound::Bound;
 use crate::types::{Instant, LeaderEpoch, NodeId, TopicId};
 
 mod dead_letters;
@@ -39,8 +40,6 @@ mod trim;
 
 /// The level of `share.version` that has dead letters (KIP-1191).
 const DEAD_LETTERS_SINCE: i16 = 2;
-/// Any client can name a group that has no state, so the loads that have not found one yet are bounded.
-const LOADS_MAX: usize = 10_000;
 
 /// Locks are taken in this order: the sessions, the table, a share partition.
 #[derive(Default)]
@@ -167,7 +166,8 @@ impl SharePartitions {
         if let Some(known) = table.get(key).filter(|known| known.latest_epoch() >= epoch) {
             return Some(known.clone());
         }
-        let load = (Arc::strong_count(&self.loads) <= LOADS_MAX).then(|| self.loads.clone())?;
+        let loads_max = queues.env().bound(Bound::SharePartitionLoads);
+        let load = (Arc::strong_count(&self.loads) <= loads_max).then(|| self.loads.clone())?;
         let topic = queues.cluster.image().topic_by_id(key.topic)?.name.to_string();
         let partition =
             Arc::new(SharePartition::new(key.clone(), topic.clone(), epoch, self.meters.clone()));

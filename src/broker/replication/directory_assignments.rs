@@ -33,8 +33,6 @@ const LOG_TARGET: &str = "ottla::broker::directory_assignments";
 
 /// While a replica waits for its new directory to be known.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// A broker with several directories chooses one for each new partition, and tells of it later.
-const INTERVAL: Duration = Duration::from_secs(10);
 
 type Assignments = BTreeMap<DirectoryId, BTreeMap<TopicId, Vec<i32>>>;
 
@@ -58,11 +56,12 @@ impl ReplicaRepair {
 
     /// Ends when all is said: with one directory there is nothing to choose.
     async fn report_directories(&self, had_elr: bool) {
+        let interval = self.cluster.env.duration(Bound::DirectoryReportInterval);
         let mut has_reported_loss = false;
         let mut warning = RetryWarning::default();
         loop {
             while !MetadataVersion::of(&self.cluster.image()).has_directories() {
-                self.cluster.env.clock().sleep(INTERVAL).await;
+                self.cluster.env.clock().sleep(interval).await;
             }
             // First, because a log may be opened in between.
             let has_unopened = self.storage.partitions.unopened_count() > 0;
@@ -86,7 +85,7 @@ impl ReplicaRepair {
                 && self.storage.directories.iter().all(|directory| directory.is_healthy());
             tokio::select! {
                 biased;
-                () = self.cluster.env.clock().sleep(if is_calm { INTERVAL } else { RETRY_INTERVAL }) => {}
+                () = self.cluster.env.clock().sleep(if is_calm { interval } else { RETRY_INTERVAL }) => {}
                 () = self.health_changed.notified() => {}
             }
         }

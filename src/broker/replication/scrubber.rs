@@ -18,13 +18,11 @@ use crate::partition::corruption::ScrubCursor;
 use crate::partition::indexes::IndexScrub;
 use crate::peers::cluster::ClusterView;
 use crate::storage::Storage;
+use crate::types::bound::Bound;
 use crate::types::{Offset, TopicIdPartition};
 
 /// A small segment costs a seek all the same.
 const STEP_COST_MIN: u64 = 64 << 10;
-/// After a start the disks are needed for catching up.
-const FIRST_PASS_AFTER: Duration = Duration::from_secs(600);
-const UNHEALTHY_PAUSE: Duration = Duration::from_secs(10);
 
 struct Scrubber {
     cluster: Arc<ClusterView>,
@@ -64,7 +62,7 @@ pub(crate) fn start(cluster: &Arc<ClusterView>, storage: &Arc<Storage>) {
 impl Scrubber {
     async fn run(self) {
         let clock = self.cluster.env.clock();
-        clock.sleep(FIRST_PASS_AFTER.min(self.interval)).await;
+        clock.sleep(self.cluster.env.duration(Bound::FirstScrubDelay).min(self.interval)).await;
 
         let mut interrupted = self.directory.scrub_pass().filter(|pass| pass.place.is_some());
         loop {
@@ -130,7 +128,7 @@ impl Scrubber {
 
         while cursor.offset < offsets.end {
             while !self.directory.is_healthy() {
-                clock.sleep(UNHEALTHY_PAUSE).await;
+                clock.sleep(self.cluster.env.duration(Bound::UnhealthyScrubPause)).await;
             }
 
             let from = cursor.offset;

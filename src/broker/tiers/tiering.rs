@@ -32,6 +32,7 @@ use crate::tiers::tiering::cache::DownloadCache;
 use crate::tiers::tiering::claim::CachedMarks;
 use crate::tiers::tiering::leader::LedManifest;
 use crate::tiers::tiering::sweep::Sweep;
+use crate::types::bound::Bound;
 use crate::types::cold::ColdCollect;
 use crate::types::{Instant, LeaderEpoch, NodeId, Offset, TopicId, TopicIdPartition};
 
@@ -62,9 +63,6 @@ const TICK_MAX: Duration = Duration::from_secs(1);
 const TICK_MIN: Duration = Duration::from_millis(20);
 /// Each fills one object at a time.
 const WORKERS: usize = 8;
-const OBJECTS_IN_FLIGHT_MAX: usize = 8;
-/// Claims and searches for clients, which must not wait for uploads.
-const LOOKUPS_MAX: usize = 32;
 
 pub(crate) struct Tiering {
     pub(super) cluster: Arc<ClusterView>,
@@ -213,8 +211,8 @@ impl Tiering {
             buffers: BlockBuffers::default(),
             work_due: Notify::new(),
             progress: Notify::new(),
-            uploads: Arc::new(Semaphore::new(OBJECTS_IN_FLIGHT_MAX)),
-            lookups: Semaphore::new(LOOKUPS_MAX),
+            uploads: Arc::new(Semaphore::new(cluster.env.bound(Bound::UploadedObjects))),
+            lookups: Semaphore::new(cluster.env.bound(Bound::StoreLookups)),
             copy_throttle: ReplicationThrottle::default(),
             fetch_throttle: ReplicationThrottle::default(),
         })
@@ -239,7 +237,7 @@ impl Tiering {
         let (clock, workers) = (self.cluster.env.clock(), Arc::new(Semaphore::new(WORKERS)));
         loop {
             let begun = clock.now();
-            self.cache().remove_idle(begun);
+            self.cache().remove_idle(self.cluster.env.duration(Bound::IdleDownload), begun);
             self.buffers.shrink();
             let due = if self.attach().await { self.find_work() } else { Vec::new() };
             // With very many partitions the search must not take much of a core.

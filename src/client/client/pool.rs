@@ -30,10 +30,8 @@ use crate::protocol::api::ApiKey;
 use crate::protocol::messages::response_header::ResponseHeader;
 use crate::protocol::wire::{Request, Text};
 use crate::types::address::format_address;
+use crate::types::bound::Bound;
 use crate::types::{Instant, NodeId};
-
-/// How long a node uses a connection whose peer has not confirmed its identity.
-const UNVERIFIED_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// Host and port.
 pub type Address = (String, u16);
@@ -281,7 +279,7 @@ impl<E: Env> ConnectionPool<E> {
             }
         }
         let addresses = std::slice::from_ref(&to.address);
-        let mut age_max = UNVERIFIED_AGE_MAX;
+        let mut age_max = self.shared.env.duration(Bound::UnverifiedConnection);
         let connection = match (self.connect(to).await, old) {
             (Ok(connection), _) => connection,
             (Err(error), _)

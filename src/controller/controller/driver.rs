@@ -55,8 +55,6 @@ mod term;
 #[cfg(test)]
 mod tests;
 
-/// The most requests that wait for a decision.
-const QUEUE_LEN_MAX: usize = 1024;
 /// The pause between two attempts to read metadata while too many files are open.
 const OPEN_FILES_RETRY: Duration = Duration::from_millis(100);
 
@@ -193,7 +191,7 @@ pub async fn open(
         Some((id, contents)) => (replay_snapshot(id, contents)?, first),
         None => (Replay::default(), first),
     };
-    let (sender, queue) = mpsc::channel(QUEUE_LEN_MAX);
+    let (sender, queue) = mpsc::channel(env.bound(Bound::ControllerQueue));
     let (publisher, metadata) = metadata_channel(Arc::default());
     let (images, updates) = watch::channel(Arc::default());
     let snapshots = SnapshotGenerator {

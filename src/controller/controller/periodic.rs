@@ -13,13 +13,7 @@ use crate::protocol::messages::MetadataRecord;
 use crate::protocol::messages::no_op_record::NoOpRecord;
 use crate::security::sasl::delegation::TokenSettings;
 use crate::types::Instant;
-
-/// `unclean.leader.election.interval.ms`, which Kafka does not document.
-const ELECTION_INTERVAL: Duration = Duration::from_secs(5 * 60);
-const ELECTION_RETRY_DELAY: Duration = Duration::from_secs(5);
-/// A broker gets its partitions back only when it has served for so long. Clients that have just failed to reach
-/// it back off for several seconds, and would pause for as long.
-const RETURN_DELAY: Duration = Duration::from_secs(30);
+use crate::types::bound::Bound;
 
 pub struct PeriodicTasks {
     balance_at: Option<Instant>,
@@ -27,18 +21,29 @@ pub struct PeriodicTasks {
     last_append: Instant,
     /// How often expired delegation tokens are removed, and when next.
     expiry: Option<(Duration, Instant)>,
+    election_interval: Duration,
+    election_retry: Duration,
+    preferred_leader_delay: Duration,
 }
 
 impl PeriodicTasks {
-    pub fn new(settings: &Settings, now: Instant) -> PeriodicTasks {
+    pub fn new(
+        settings: &Settings,
+        duration: impl Fn(Bound) -> Duration,
+        now: Instant,
+    ) -> PeriodicTasks {
+        let election_retry = duration(Bound::ElectionRetry);
         let tokens = TokenSettings::of(&settings.layers).ok().flatten();
         let interval = tokens.map(|tokens| Duration::from_millis(tokens.check_interval_ms as u64));
         PeriodicTasks {
             expiry: interval.map(|interval| (interval, now.after(interval))),
             balance_at: settings.balance_interval.map(|interval| now.after(interval)),
             // The last controller may have written only a part of its elections.
-            elect_at: now.after(ELECTION_RETRY_DELAY),
+            elect_at: now.after(election_retry),
             last_append: now,
+            election_interval: duration(Bound::ElectionInterval),
+            election_retry,
+            preferred_leader_delay: duration(Bound::PreferredLeaderDelay),
         }
     }
 
@@ -48,7 +53,7 @@ impl PeriodicTasks {
 
     /// To be called when elections may not have been written, as those of a heartbeat. Later heartbeats cause none.
     pub fn on_elections_lost(&mut self, now: Instant) {
-        self.elect_at = self.elect_at.min(now.after(ELECTION_RETRY_DELAY));
+        self.elect_at = self.elect_at.min(now.after(self.election_retry));
     }
 
     /// When `run` has something to do next.
@@ -75,7 +80,8 @@ impl PeriodicTasks {
         if let Some(interval) = settings.balance_interval
             && self.balance_at.is_some_and(|at| at <= now)
         {
-            let ready_at = |id| context.sessions.serves_since(id).map(|at| at.after(RETURN_DELAY));
+            let delay = self.preferred_leader_delay;
+            let ready_at = |id| context.sessions.serves_since(id).map(|at| at.after(delay));
             let is_ready = |id| ready_at(id).is_some_and(|at| at <= now);
             records.extend(elect_leaders::balance(context, is_ready));
             let brokers = context.image.brokers.keys();
@@ -86,7 +92,7 @@ impl PeriodicTasks {
         }
         if self.elect_at <= now {
             records.extend(elect_leaders::elect_missing(context));
-            self.elect_at = now.after(ELECTION_INTERVAL);
+            self.elect_at = now.after(self.election_interval);
         }
         let is_idle = |interval| self.last_append.after(interval) <= now;
         if records.is_empty() && settings.idle_interval.is_some_and(is_idle) {
@@ -110,14 +116,16 @@ mod tests {
     #[test]
     fn a_node_that_is_alone_sleeps() {
         let controller = TestController::with_broker();
-        let tasks = PeriodicTasks::new(&controller.settings, controller.now);
+        let tasks =
+            PeriodicTasks::new(&controller.settings, Bound::production_duration, controller.now);
         assert_eq!(tasks.next(&controller.image, &controller.settings), None);
     }
 
     #[test]
     fn an_idle_log_moves_while_others_follow_it() {
         let mut controller = TestController::with_brokers(2);
-        let mut tasks = PeriodicTasks::new(&controller.settings, controller.now);
+        let mut tasks =
+            PeriodicTasks::new(&controller.settings, Bound::production_duration, controller.now);
         let idle = controller.settings.idle_interval.unwrap();
         let next = tasks.next(&controller.image, &controller.settings);
         assert_eq!(next, Some(controller.now.after(idle)));
@@ -137,7 +145,8 @@ mod tests {
         let mut controller = TestController::with_brokers(2);
         controller.settings.idle_interval = None;
         controller.create("t", &[&[2, 1]]);
-        let mut tasks = PeriodicTasks::new(&controller.settings, controller.now);
+        let mut tasks =
+            PeriodicTasks::new(&controller.settings, Bound::production_duration, controller.now);
         // The search for leaders at the start of a term.
         controller.pass(5);
         assert_eq!(tasks.next(&controller.image, &controller.settings), Some(controller.now));

@@ -20,9 +20,7 @@ use crate::metadata::record::{MetadataVersion, encode};
 use crate::quorum::driver::Quorum;
 use crate::quorum::snapshot::SnapshotId;
 use crate::types::Instant;
-
-/// A snapshot that failed is tried again with the next commit, or after this time on an idle node.
-const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+use crate::types::bound::Bound;
 
 pub struct SnapshotGenerator {
     pub env: DynEnv,
@@ -38,13 +36,14 @@ pub struct SnapshotGenerator {
 impl SnapshotGenerator {
     /// Ends with the controller.
     pub async fn run(mut self) {
+        let retry = self.env.duration(Bound::SnapshotRetry);
         let mut last = self.env.clock().now();
         let mut has_failed = false;
         loop {
             tokio::select! {
                 biased;
                 changed = self.images.changed() => if changed.is_err() { return },
-                () = self.env.clock().sleep(RETRY_INTERVAL), if has_failed => {}
+                () = self.env.clock().sleep(retry), if has_failed => {}
             }
             has_failed = false;
             let now = self.env.clock().now();

@@ -52,8 +52,6 @@ const READ_BYTES_MIN: usize = 4 << 10;
 const READ_BYTES_MAX: usize = 32 << 10;
 /// The most slices of one vectored write (the system allows 1024).
 const SLICES_MAX: usize = 256;
-/// A connection is closed when less than `READ_STALL_BYTES` of a frame arrive in this time.
-const READ_STALL_MAX: Duration = Duration::from_secs(60);
 pub const READ_STALL_BYTES: usize = 4 << 10;
 /// A peer that holds memory while others wait for some must send at least this much a second.
 const CONTENDED_BYTES_PER_SEC_MIN: u64 = 64 << 10;
@@ -61,10 +59,6 @@ const CONTENDED_BYTES_PER_SEC_MIN: u64 = 64 << 10;
 const CONTENDED_STALL_MAX: Duration = Duration::from_secs(2);
 /// Smaller responses are not counted in the memory pool.
 const RESPONSE_BYTES_UNCOUNTED: u64 = 16 << 10;
-/// A peer that reads nothing for this long is disconnected.
-const WRITE_STALL_MAX: Duration = Duration::from_secs(60);
-/// The buffer of a connection is freed when nothing arrives for this long.
-const BUFFER_IDLE_MAX: Duration = Duration::from_secs(5);
 
 struct InFlight {
     stage: Stage,
@@ -196,8 +190,9 @@ impl Connection {
         let shared = self.shared.clone();
         let clock = shared.env.clock();
         let idle_max = shared.limits.idle_max;
+        let buffer_idle_max = shared.env.duration(Bound::IdleBuffer);
         let mut active = clock.now();
-        let first_look = active.after(BUFFER_IDLE_MAX.min(idle_max));
+        let first_look = active.after(buffer_idle_max.min(idle_max));
         let mut idle_timer = pin!(clock.sleep_until(first_look));
         let mut shutdown = pin!(self.ending());
         let mut buffer_freed = false;
@@ -230,7 +225,7 @@ impl Connection {
                     if buffer_freed {
                         buffer_freed = false;
                         progress = self.progress(active);
-                        idle_timer.set(clock.sleep_until(active.after(BUFFER_IDLE_MAX)));
+                        idle_timer.set(clock.sleep_until(active.after(buffer_idle_max)));
                     }
                 }
                 Event::MemoryReserved(permit) => {
@@ -251,13 +246,13 @@ impl Connection {
                     if idle >= idle_max {
                         return Err(CloseReason::Idle(idle));
                     }
-                    buffer_freed = idle >= BUFFER_IDLE_MAX && self.wire.buffer.is_empty();
+                    buffer_freed = idle >= buffer_idle_max && self.wire.buffer.is_empty();
                     if buffer_freed {
                         self.wire.buffer = BytesMut::new();
                         self.read_bytes = READ_BYTES_MIN;
                     }
                     let end = active.after(idle_max);
-                    let look = if buffer_freed { end } else { now.after(BUFFER_IDLE_MAX).min(end) };
+                    let look = if buffer_freed { end } else { now.after(buffer_idle_max).min(end) };
                     idle_timer.set(clock.sleep_until(look));
                 }
             }
@@ -299,7 +294,7 @@ impl Connection {
             }
             let is_within = !self.wire.buffer.is_empty() && self.in_flight.is_empty();
             if is_within && self.pending_permit.is_none() && bytes < READ_STALL_BYTES {
-                let is_over = time >= READ_STALL_MAX;
+                let is_over = time >= self.shared.env.duration(Bound::ReadStall);
                 return if is_over { Err(CloseReason::ReadStalled(time)) } else { Ok(()) };
             }
         }
@@ -646,7 +641,7 @@ async fn until_stalled<T: Send>(
 ) -> Result<T, CloseReason> {
     let mut writing = pin!(writing);
     let mut stalled = Duration::ZERO;
-    while stalled < WRITE_STALL_MAX {
+    while stalled < env.duration(Bound::WriteStall) {
         match env.clock().timeout(CONTENDED_STALL_MAX, writing.as_mut()).await {
             Ok(written) => return Ok(written?),
             Err(Elapsed) => stalled += CONTENDED_STALL_MAX,

@@ -14,7 +14,6 @@ use tokio::sync::{Notify, oneshot};
 use crate::env::clock::Clock;
 use crate::types::Instant;
 
-pub(super) const LOGIN_WAIT_MAX: Duration = Duration::from_secs(10);
 /// How long a peer keeps its place while others wait.
 const GRACE: Duration = Duration::from_secs(2);
 const PENDING_MIN: usize = 16;

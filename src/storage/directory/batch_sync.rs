@@ -3,14 +3,13 @@
 use std::io;
 use std::path::Path;
 
+use crate::env::Env;
 use crate::env::disk::{Disk, File, Open};
+use crate::env::erased::DynEnv;
 use crate::env::erased::disk::{DynDisk, DynFile};
 use crate::log::flush_batch::FlushBatch;
 use crate::log::parallel::try_each;
-
-/// So many files are synced by one syncfs. That also waits for whatever else was written to the file
-/// system, so fewer files are synced side by side.
-pub(super) const SYNCED_TOGETHER_MIN: usize = 64;
+use crate::types::bound::Bound;
 
 enum Target<'a> {
     File(&'a DynFile),
@@ -20,14 +19,15 @@ enum Target<'a> {
 
 /// All files of `batch` are below `directory`.
 pub(super) async fn sync_batch(
-    disk: &DynDisk,
+    env: &DynEnv,
     directory: &Path,
     batch: &FlushBatch<DynFile>,
 ) -> io::Result<()> {
+    let disk = env.disk();
     if let ([file], 1) = (batch.files(), batch.sync_count()) {
         return file.sync().await;
     }
-    if batch.sync_count() >= SYNCED_TOGETHER_MIN && disk.has_syncfs(directory) {
+    if batch.sync_count() >= env.bound(Bound::FilesSyncedTogether) && disk.has_syncfs(directory) {
         return disk.sync_all(directory).await;
     }
 

@@ -228,7 +228,7 @@ impl DirectoryFiles {
         let env = self.env.clone();
         self.env.spawn("remove-log", async move {
             env.clock().sleep(delay).await;
-            for pause in deleted_files::retry_pauses() {
+            for pause in deleted_files::retry_pauses(&env) {
                 match remove_log(env.disk(), &renamed).await {
                     Err(error) if error.kind() != io::ErrorKind::NotFound => {
                         warn!(path = %renamed.display(), %error, "cannot remove a deleted log");

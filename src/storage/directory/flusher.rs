@@ -248,7 +248,7 @@ impl Flusher {
                 voids: BTreeSet::new(),
                 leaving: BTreeMap::new(),
                 in_place: InPlaceQueue::default(),
-                journaled: LiveLogs::new(0),
+                journaled: LiveLogs::default(),
                 journaled_logs_max: usize::MAX,
                 wants_journal: false,
                 is_waiting: false,
@@ -628,7 +628,7 @@ impl Shared {
         let queued = std::mem::take(&mut queue.queued);
         let scheduled = std::mem::take(&mut queue.scheduled);
         // These logs refer to the flusher, so neither would ever be dropped.
-        let _journaled = std::mem::replace(&mut queue.journaled, LiveLogs::new(0));
+        let _journaled = std::mem::take(&mut queue.journaled);
         drop(queue);
 
         let why = self.why_ended();

@@ -20,6 +20,7 @@ use crate::log::segments::Segments;
 use crate::log::unwritten_indexes::{self, UnwrittenIndexes};
 use crate::log::write_error::WriteError;
 use crate::types::Offset;
+use crate::types::bound::Bound;
 
 pub const LEADER_EPOCH_FILE: &str = "leader-epoch-checkpoint";
 
@@ -410,10 +411,8 @@ impl<E: Env> LogCheckpoint<E> {
     }
 }
 
-/// Up to this many logs are synced file by file, and side by side. More logs take a syncfs.
-const SYNCED_AT_ONCE: usize = 8;
-
-/// The same where that would sync each file of the directory. Each log keeps a descriptor meanwhile.
+/// Replaces `Bound::LogsSyncedSingly` where a syncfs would sync each file of the directory. Each log
+/// keeps a descriptor meanwhile.
 pub(crate) const SYNCED_SINGLY_WITHOUT_SYNCFS_MAX: usize = 32;
 
 /// The files of more logs are written on another thread.
@@ -445,11 +444,9 @@ pub(crate) async fn write_checkpoints_at<E: Env>(
     directory: &Path,
     checkpoints: &mut Vec<LogCheckpoint<E>>,
 ) -> Result<Vec<CompletedCheckpoint>, WriteError> {
-    let single_max = if env.disk().has_syncfs(directory) {
-        SYNCED_AT_ONCE
-    } else {
-        SYNCED_SINGLY_WITHOUT_SYNCFS_MAX
-    };
+    let at_once = env.bound(Bound::LogsSyncedSingly);
+    let single_max =
+        if env.disk().has_syncfs(directory) { at_once } else { SYNCED_SINGLY_WITHOUT_SYNCFS_MAX };
     let single = pace == Pace::Gentle || checkpoints.len() <= single_max;
     let all = || env.disk().sync_all(directory);
     let write = if single { LogCheckpoint::write } else { LogCheckpoint::write_and_close };
@@ -460,14 +457,14 @@ pub(crate) async fn write_checkpoints_at<E: Env>(
         let Ok(_) = try_at_once(BACKGROUND_CALLS_MAX, checkpoints, LogCheckpoint::write_back).await;
     }
     if single {
-        let synced = try_at_once(SYNCED_AT_ONCE, checkpoints, LogCheckpoint::sync_files).await;
+        let synced = try_at_once(at_once, checkpoints, LogCheckpoint::sync_files).await;
         synced.map_err(WriteError::of_sync)?;
     } else {
         all().await.map_err(WriteError::of_sync)?;
     }
     for_each(env, checkpoints, |checkpoint| checkpoint.publish()).await?;
     if single {
-        let synced = try_at_once(SYNCED_AT_ONCE, checkpoints, LogCheckpoint::sync_names).await;
+        let synced = try_at_once(at_once, checkpoints, LogCheckpoint::sync_names).await;
         synced.map_err(WriteError::of_sync)?;
     } else {
         all().await.map_err(WriteError::of_sync)?;

@@ -14,19 +14,16 @@ use crate::log::partition_metadata::PARTITION_METADATA_FILE;
 use crate::log::segment::{FILE_KINDS, deleted_segment_path};
 use crate::log::write_error::WriteError;
 use crate::types::Offset;
+use crate::types::bound::Bound;
 
 /// A file of this name marks a log that is deleted, although its directory is not renamed yet.
 pub const DELETED_LOG_FILE: &str = "log-deleted";
 
-/// The pause after a removal that failed.
-pub const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// After so many the pauses are so many times longer.
-pub const RETRIES_MAX: usize = 30;
-
 /// The pauses between the attempts of a removal. They never end: the files hold disk space.
-pub(crate) fn retry_pauses() -> impl Iterator<Item = Duration> {
-    std::iter::repeat_n(RETRY_INTERVAL, RETRIES_MAX)
-        .chain(std::iter::repeat(RETRY_INTERVAL * RETRIES_MAX as u32))
+pub(crate) fn retry_pauses<E: Env>(env: &E) -> impl Iterator<Item = Duration> + use<E> {
+    let pause = env.duration(Bound::RemovalRetry);
+    let retries = env.bound(Bound::RemovalRetries);
+    std::iter::repeat_n(pause, retries).chain(std::iter::repeat(pause * retries as u32))
 }
 
 /// All files that the segments at `bases` may have had.
@@ -77,7 +74,7 @@ pub async fn empty_log<E: Env>(env: &E, dir: &Path) -> Result<(), WriteError> {
 }
 
 async fn retry<E: Env>(env: E, mut remaining: Vec<PathBuf>) {
-    for pause in retry_pauses() {
+    for pause in retry_pauses(&env) {
         env.clock().sleep(pause).await;
         remaining = try_remove(&env, remaining).await;
         if remaining.is_empty() {
@@ -125,7 +122,7 @@ mod tests {
         for expected in [1, 1, 0] {
             settle().await;
             assert_eq!(remaining(), expected);
-            clock.advance(RETRY_INTERVAL);
+            clock.advance(Bound::RemovalRetry.production_duration());
         }
     }
 }

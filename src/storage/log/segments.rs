@@ -30,9 +30,6 @@ use crate::protocol::records::batch::BatchHeader;
 use crate::types::Offset;
 use crate::types::bound::Bound;
 
-/// A truncation unlinks a segment of up to this size itself, which is about as quick as a rename.
-const UNLINKED_BYTES_MAX: u64 = 1 << 20;
-
 /// A segment whose files are open, so that truncating them needs no more file descriptors.
 pub struct ReopenedSegment<E: Env> {
     active: ActiveSegment<FileOf<E>>,
@@ -529,7 +526,8 @@ impl<E: Env> Segments<E> {
     fn discard(&self, base: Offset) -> io::Result<()> {
         let Segments { env, dir, .. } = self;
         let records = segment_path(dir, base, FileKind::Log);
-        if !env.disk().len(&records).is_ok_and(|bytes| bytes > UNLINKED_BYTES_MAX) {
+        let unlinked_max = env.bound(Bound::UnlinkedBytes) as u64;
+        if !env.disk().len(&records).is_ok_and(|bytes| bytes > unlinked_max) {
             return listing::remove_segment(env, dir, base);
         }
 

@@ -6,7 +6,6 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use tokio::sync::OwnedRwLockReadGuard;
 
@@ -22,10 +21,7 @@ use crate::log::cleaner::throttle::Throttle;
 use crate::log::cleaner::{CleanError, CleanerOptions};
 use crate::log::write_error::WriteError;
 use crate::partition::{Partition, State};
-
-/// The shortest delay before old files are removed, even if `file.delete.delay.ms` is lower. Reads that
-/// have begun may still open them.
-const OLD_FILES_DELAY_MIN: Duration = Duration::from_secs(5);
+use crate::types::bound::Bound;
 
 /// A log that can be cleaned, and how dirty it is.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -303,7 +299,8 @@ impl PartitionCleaning<'_> {
         partition.replace_segments(std::slice::from_ref(&segment)).await?;
         partition.report_replaced(segment.segment().base);
 
-        let delay = partition.file_delete_delay().max(OLD_FILES_DELAY_MIN);
+        let delay =
+            partition.file_delete_delay().max(partition.env.duration(Bound::CleanedFilesDelay));
         let clock = partition.env.clock().clone();
         partition.env.spawn("remove-segments", async move {
             clock.sleep(delay).await;

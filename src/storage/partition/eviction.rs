@@ -9,8 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::Instant;
 
-/// A follower keeps all its pages for this long after a consumer has read it.
-const READER_EXPECTED: Duration = Duration::from_secs(60);
 /// A flush of less than this part of the kept bytes is a small one.
 const SMALL_FLUSH_PART: u64 = 64;
 
@@ -26,8 +24,8 @@ impl Eviction {
         self.consumer_read_at = Some(now);
     }
 
-    pub fn expects_reader(&self, now: Instant) -> bool {
-        self.consumer_read_at.is_some_and(|at| now.since(at) < READER_EXPECTED)
+    pub fn expects_reader(&self, within: Duration, now: Instant) -> bool {
+        self.consumer_read_at.is_some_and(|at| now.since(at) < within)
     }
 
     /// Returns the bytes of the active segment that this flush has pushed out of its last `kept_bytes`.
@@ -75,11 +73,12 @@ mod tests {
 
     #[test]
     fn a_consumer_is_expected_for_a_minute() {
+        let minute = Duration::from_secs(60);
         let mut eviction = Eviction::default();
-        assert!(!eviction.expects_reader(Instant::default()));
+        assert!(!eviction.expects_reader(minute, Instant::default()));
 
         eviction.on_consumer_read(Instant::default());
-        assert!(eviction.expects_reader(Instant(READER_EXPECTED / 2)));
-        assert!(!eviction.expects_reader(Instant(READER_EXPECTED)));
+        assert!(eviction.expects_reader(minute, Instant(minute / 2)));
+        assert!(!eviction.expects_reader(minute, Instant(minute)));
     }
 }

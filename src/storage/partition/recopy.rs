@@ -27,10 +27,9 @@ use crate::partition::Partition;
 use crate::partition::cleaning::RetentionPause;
 use crate::partition::corruption::Survey;
 use crate::partition::repair::RepairError;
+use crate::types::bound::Bound;
 use crate::types::{Instant, Offset};
 
-/// The default interval of checkpoints, and a margin. The cleaner usually asks for one at once.
-const CHECKPOINT_WAIT_MAX: Duration = Duration::from_secs(70);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A copy that is being written. Neither compaction nor retention changes the log meanwhile.
@@ -143,7 +142,7 @@ impl Partition {
         };
 
         let clock = self.env.clock();
-        let deadline = clock.now().after(CHECKPOINT_WAIT_MAX);
+        let deadline = clock.now().after(self.env.duration(Bound::RecopyCheckpointWait));
         while !is_reached()? {
             if clock.now() >= deadline {
                 return Err(RepairError::Busy);

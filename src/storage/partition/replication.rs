@@ -337,7 +337,9 @@ impl Partition {
         if let Some(bytes) = state.eviction.on_flushed(durable_bytes, kept_bytes)
             && state.replica.followed_leader().is_some()
             && !state.config.cleanup_policy.compact
-            && !state.eviction.expects_reader(self.env.clock().now())
+            && !state
+                .eviction
+                .expects_reader(self.env.duration(Bound::ExpectedReader), self.env.clock().now())
         {
             self.env.on_branch(Branch::Reached(Bound::CachedFollowerBytes));
             file.evict(bytes);

@@ -5,7 +5,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -13,15 +12,12 @@ use crate::metadata::topic::{LeaderRecoveryState, PartitionRegistration};
 use crate::partition::replica::LeadershipError;
 use crate::partition::replication::PendingTruncation;
 use crate::partition::{Partition, State};
+use crate::types::bound::Bound;
 use crate::types::{Instant, LeaderEpoch, Offset};
-
-/// An unclean election prefers availability to records, also while the store is away. An empty log would cut off
-/// all that the store has, so it waits without a limit.
-const WAIT_MAX: Duration = Duration::from_secs(10);
 
 impl State {
     /// To be called before the replica gets the registration.
-    pub(super) fn await_store_end(&mut self, registration: &PartitionRegistration, now: Instant) {
+    pub(super) fn await_store_end(&mut self, registration: &PartitionRegistration, until: Instant) {
         if registration.leader_epoch <= self.replica.leader_epoch() {
             return;
         }
@@ -33,7 +29,7 @@ impl State {
             && registration.leader_recovery_state == LeaderRecoveryState::Recovering
             && !registration.awaits_peer()
         {
-            self.remote.get_or_insert_default().awaited_until = Some(now.after(WAIT_MAX));
+            self.remote.get_or_insert_default().awaited_until = Some(until);
         }
     }
 
@@ -68,7 +64,7 @@ impl Partition {
         let mut state = self.lock();
         if state.config.is_tiered() {
             state.remote.get_or_insert_default().awaited_until =
-                Some(self.env.clock().now().after(WAIT_MAX));
+                Some(self.env.clock().now().after(self.env.duration(Bound::StoreEndWait)));
         }
     }
 

@@ -22,8 +22,10 @@ use crate::env::store::{
     ListedPage, ObjectVersion, PutCondition, Store, StoreCall, StoreError, StoreOptions,
 };
 use crate::metrics::Counter;
+use crate::types::bound::Bound;
 
-const ATTEMPTS: u32 = 3;
+/// So many reads with the same wrong bytes show that an object is corrupt.
+const READS_MAX: usize = 3;
 const BACKOFF: Duration = Duration::from_millis(100);
 /// Google's store and Cloudflare's take only one write to a name in this time.
 pub const REWRITE_INTERVAL: Duration = Duration::from_secs(1);
@@ -258,7 +260,7 @@ impl Bucket {
         let call = || self.store.get(key, range.clone());
 
         let mut rejected = Vec::new();
-        for _ in 0..ATTEMPTS {
+        for _ in 0..READS_MAX {
             let (bytes, version) = match split_damage(
                 self.call(key, &self.meters.get, expected_bytes, &call).await,
             )? {
@@ -273,8 +275,7 @@ impl Bucket {
             self.meters.get.errors.add(value.is_err().into());
 
             // Only the same wrong bytes each time show that the object itself is corrupt.
-            let is_certain =
-                || rejected.len() == ATTEMPTS as usize && rejected.is_sorted_by(|a, b| a == b);
+            let is_certain = || rejected.len() == READS_MAX && rejected.is_sorted_by(|a, b| a == b);
             if value.is_ok() || is_certain() {
                 let value = value.map_err(|error| self.error(key, error));
                 return Ok(Inspected { value, version: Some(version) });
@@ -375,7 +376,7 @@ impl Bucket {
         self.call_for(Duration::ZERO, key, meters, bytes, call).await
     }
 
-    /// Gives up when it has made `ATTEMPTS` attempts, and `retry_time` is over.
+    /// Gives up when it has made its attempts, and `retry_time` is over.
     async fn call_for<'a, T: Send>(
         &self,
         retry_time: Duration,
@@ -409,7 +410,8 @@ impl Bucket {
             meters
                 .errors
                 .add(matches!(error, StoreError::Unknown(_) | StoreError::Denied(_)).into());
-            let is_last = attempt == ATTEMPTS && clock.now() >= retry_end;
+            let attempts = self.env.bound(Bound::StoreAttempts) as u32;
+            let is_last = attempt == attempts && clock.now() >= retry_end;
             if is_last || !matches!(error, StoreError::Unknown(_)) {
                 return Err(self.error(key, error));
             }
@@ -418,7 +420,7 @@ impl Bucket {
                 .await;
 
             // Further attempts get neither longer pauses nor more patience.
-            attempt = ATTEMPTS.min(attempt + 1);
+            attempt = attempts.min(attempt + 1);
         }
     }
 }

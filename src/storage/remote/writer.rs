@@ -16,8 +16,6 @@ use crate::protocol::records::batch::Batch;
 use crate::types::bound::Bound;
 
 pub const OBJECT_BYTES: u32 = Bound::ObjectBytes.in_production() as u32;
-/// Of one writer.
-const IN_FLIGHT_MAX: usize = 4;
 
 pub struct ObjectWriter {
     bucket: Bucket,
@@ -104,7 +102,7 @@ impl ObjectWriter {
     }
 
     async fn send(&mut self) -> Result<(), RemoteError> {
-        self.wait_until_in_flight(IN_FLIGHT_MAX - 1).await?;
+        self.wait_until_in_flight(self.bucket.env.bound(Bound::ObjectsPerWriter) - 1).await?;
         let permit = self.permits.clone().acquire_owned().await;
         let (bucket, key, parts) =
             (self.bucket.clone(), self.object.key(&self.folder), std::mem::take(&mut self.parts));

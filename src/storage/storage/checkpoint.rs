@@ -33,9 +33,6 @@ use crate::types::bound::Bound;
 /// So many logs share the commits of a gentle checkpoint. Each keeps a few descriptors meanwhile.
 const GENTLE_LOGS_MAX: usize = 128;
 
-/// A stop waits for the writeback of so many logs.
-const WRITTEN_BACK_LOGS_MAX: usize = 512;
-
 /// The result of writing a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CheckpointOutcome {
@@ -126,7 +123,8 @@ impl Storage {
         // A recovery point stays below the records that only the journal has.
         let journaled = logs.iter().filter(|partition| partition.needs_writeback());
         let journaled: Vec<Arc<dyn Flushable>> = journaled.map(|log| log.clone() as _).collect();
-        for some in journaled.chunks(WRITTEN_BACK_LOGS_MAX).take_while(|_| !gives_way()) {
+        let at_once = self.env.bound(Bound::WrittenBackLogs);
+        for some in journaled.chunks(at_once).take_while(|_| !gives_way()) {
             if directory.flusher.write_back_gently(some).await.is_err() {
                 done = CheckpointOutcome::Offline;
             }

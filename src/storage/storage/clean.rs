@@ -33,13 +33,11 @@ use crate::partition::cleaning::DirtyLog;
 use crate::storage::Storage;
 use crate::storage::checkpoint::CheckpointOutcome;
 use crate::storage::replicas::HostedPartition;
-use crate::types::bound::Work;
+use crate::types::bound::{Bound, Work};
 use crate::types::cold::ColdSort;
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{Instant, TopicIdPartition};
 
-/// The pause for a log after an error of the disk, which may pass.
-const READ_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// So many failures in a row are a warning, and then each time that their number has doubled.
 const FAILURES_PER_WARNING: u32 = 3;
 
@@ -287,7 +285,7 @@ impl Storage {
             _ if partition.is_truncated_since(&dirty) => self.env.on_interrupted(Work::Compaction),
             CleanError::Read(ReadError::Io(error)) => {
                 error!(%partition, %error, "cannot read a log for its compaction");
-                pause = READ_RETRY_INTERVAL;
+                pause = self.env.duration(Bound::CompactionRetry);
             }
             error => {
                 error!(%partition, %error, "compaction failed; partition marked uncleanable");

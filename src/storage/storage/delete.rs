@@ -30,13 +30,8 @@ use crate::storage::checkpoint::CheckpointOutcome;
 use crate::storage::replicas::HostedPartition;
 use crate::storage::state::{ReplicaEvent, UndeletedLog};
 use crate::storage::{Change, Storage};
+use crate::types::bound::Bound;
 use crate::types::{DirectoryId, TopicId, TopicIdPartition};
-
-/// How long the metadata waits for a deletion. On a full disk a deletion first frees whole logs.
-const DELETION_WAIT_MAX: Duration = Duration::from_secs(5);
-
-/// The pause after a deletion that has failed.
-const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A log that is not served any more, and has to lose its name.
 struct Removal {
@@ -191,7 +186,7 @@ impl Storage {
                 if self.is_name_in_use(directory, &name, &image) {
                     // Opening the later log has set this one aside, or will.
                     self.partitions.apply(directory, id, ReplicaEvent::Deleted);
-                } else if now.since(failed_at) >= RETRY_INTERVAL {
+                } else if now.since(failed_at) >= self.env.duration(Bound::DeletionRetry) {
                     self.partitions.apply(directory, id, ReplicaEvent::Removed);
                     directory.remove_entries(&name);
                     logs.push(Removal {
@@ -241,7 +236,8 @@ impl Storage {
         let mut deleting = Box::pin(self.clone().run_deletion(directory.clone(), logs));
         if !directory.condition().is_blocked() {
             let waiting = directory.condition().unless_slow(&mut deleting);
-            if let Ok(Some(())) = self.env.clock().timeout(DELETION_WAIT_MAX, waiting).await {
+            let wait_max = self.env.duration(Bound::DeletionWait);
+            if let Ok(Some(())) = self.env.clock().timeout(wait_max, waiting).await {
                 return;
             }
         }

@@ -22,10 +22,6 @@ use crate::types::bound::Bound;
 use crate::types::retry_warning::RetryWarning;
 
 const CHECKPOINT_TICK: Duration = Duration::from_secs(1);
-/// The first run of retention waits until the start is over.
-const INITIAL_RETENTION_DELAY: Duration = Duration::from_secs(30);
-const FULL_DISK_RETENTION_INTERVAL: Duration = Duration::from_secs(5);
-const PRODUCER_EXPIRATION_INTERVAL: Duration = Duration::from_secs(600);
 
 impl Storage {
     /// Starts the tasks; they end with the broker. Each directory has its own, so that none waits for another disk.
@@ -163,7 +159,7 @@ impl Storage {
         let clock = self.env.clock().clone();
         let every = self.settings().config.log_retention_check_interval_ms;
         let every = Duration::from_millis(every.max(1) as u64);
-        clock.sleep(INITIAL_RETENTION_DELAY.min(every)).await;
+        clock.sleep(self.env.duration(Bound::FirstRetentionDelay).min(every)).await;
         loop {
             let working = directory.work.read().await;
             for partition in self.partitions.in_directory(&directory) {
@@ -182,8 +178,9 @@ impl Storage {
     async fn wait_for_retention(&self, directory: &LogDirectory, interval: Duration) {
         let clock = self.env.clock();
         let due = clock.now().after(interval);
+        let pause = self.env.duration(Bound::FullDiskRetentionInterval);
         while clock.now() < due {
-            clock.sleep_until(due.min(clock.now().after(FULL_DISK_RETENTION_INTERVAL))).await;
+            clock.sleep_until(due.min(clock.now().after(pause))).await;
             if directory.condition().is_full() || !directory.flusher.reserve().is_intact() {
                 return;
             }
@@ -218,7 +215,7 @@ impl Storage {
 
     async fn expire_producers_periodically(self: Arc<Self>, directory: Arc<LogDirectory>) {
         loop {
-            self.env.clock().sleep(PRODUCER_EXPIRATION_INTERVAL).await;
+            self.env.clock().sleep(self.env.duration(Bound::ProducerExpirationInterval)).await;
             for partition in self.partitions.in_directory(&directory) {
                 partition.expire_producers();
                 partition.pack();

@@ -79,9 +79,6 @@ pub(super) type LogsToOpen = BTreeMap<TopicIdPartition, LogToOpen>;
 
 /// Logs that are opened or created, in about a millisecond, before other tasks run.
 const OPENED_AT_ONCE: u32 = 8;
-/// If a directory has at least this many logs after a crash, it is synced as a whole. Each log by itself
-/// would need up to seven syncs.
-const SYNCED_TOGETHER_MIN: usize = 8;
 
 impl Storage {
     /// Tries again to open the logs that wait for their disk.
@@ -220,7 +217,8 @@ impl Storage {
             let is_inside = |log: &LocatedLog| Arc::ptr_eq(&log.directory, directory);
             let logs = openings.values().map(|opening| &opening.located);
             let crashed = logs.filter(|log| log.found && !log.clean_shutdown && is_inside(log));
-            crashed.take(SYNCED_TOGETHER_MIN).count() == SYNCED_TOGETHER_MIN
+            let together = self.env.bound(Bound::CrashedLogsSyncedTogether);
+            crashed.take(together).count() == together
                 && self.env.disk().has_syncfs(directory.files.path())
         };
         self.directories.iter().filter(has_many).cloned().collect()

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::api::RequestContext;
 use crate::api::error::ProduceFailure;
@@ -22,9 +21,8 @@ use crate::schema::content::{Resolved, SchemaKey};
 use crate::schema::rest::Error;
 use crate::schema::validation::{self, Lookup, Report};
 use crate::security::acl::Operation;
+use crate::types::bound::Bound;
 
-/// For all schemas of one batch. The later requests of its connection wait meanwhile.
-const WAIT_MAX: Duration = Duration::from_secs(5);
 const SCHEMAS_PER_BATCH_MAX: usize = 1000;
 /// The client id of a broker begins so.
 const NODE_CLIENT_ID: &str = "node-";
@@ -109,7 +107,7 @@ async fn examine(
     freshness: Freshness,
 ) -> Result<Report, Error> {
     let clock = ctx.broker.env().clock();
-    let deadline = clock.now().after(WAIT_MAX);
+    let deadline = clock.now().after(ctx.broker.env().duration(Bound::SchemaLookups));
     let mut known = Known::new();
     loop {
         let mut report = walk(ctx, topic, batch, rules, (known.clone(), freshness)).await;

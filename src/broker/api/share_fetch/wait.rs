@@ -22,14 +22,11 @@ use crate::queues::share_partitions::read::{Delivered, Found, ShareRead, ShareRe
 use crate::queues::share_partitions::{Inactive, SharePartition, WatchedWindow};
 use crate::queues::share_sessions::SessionFetch;
 use crate::security::acl::Operation;
+use crate::types::bound::Bound;
 use crate::types::{Instant, TopicIdPartition};
 
 /// How long a response waits that would only repeat errors. Clients ask again at once.
 const REPEATED_ERROR_WAIT: Duration = Duration::from_secs(1);
-
-/// When so many partitions had records and delivered none, a response with others counts as full.
-/// Each further attempt would search an index, and thousands of partitions may be behind.
-const MISFITS_MAX: usize = 8;
 
 pub(super) type Results = Vec<(TopicIdPartition, Result<Delivered, Failure>)>;
 
@@ -141,10 +138,11 @@ impl<'a> Fetch<'a> {
             return;
         }
 
+        let misfits_max = self.sender.ctx.broker.env().bound(Bound::ShareFetchMisfits);
         let mut misfits = 0;
         for index in indexes {
             let Target { id, has_result, .. } = self.targets[index as usize];
-            let is_full = self.demand.records_max <= 0 || misfits >= MISFITS_MAX;
+            let is_full = self.demand.records_max <= 0 || misfits >= misfits_max;
             if has_result || (self.demand.has_others && is_full) {
                 continue;
             }

@@ -15,8 +15,6 @@ use crate::protocol::messages::fetch_request::FetchRequest;
 use crate::security::principal::Principal;
 use crate::types::Instant;
 
-/// A new session may replace one that was idle for this long.
-const IDLE_MAX: Duration = Duration::from_secs(120);
 /// The most partitions in the sessions of all consumers. Each takes about 200 bytes, whether it exists or not.
 const CONSUMER_PARTITIONS_MAX: usize = 5 * PARTITIONS_MAX;
 /// A follower has up to two for each of its log directories and fetchers.
@@ -26,6 +24,7 @@ pub struct FetchSessionCache {
     consumer_slots_max: usize,
     /// The epoch that the second request of a session may have in place of 1, or 0.
     first_epoch: i32,
+    idle_max: Duration,
     slots: ArcSwap<Slots>,
     /// Held while `slots` is replaced.
     changing: NodeMutex<()>,
@@ -43,6 +42,7 @@ struct Slot {
     by_id: bool,
     owner: Option<Principal>,
     is_follower: bool,
+    idle_max: Duration,
     state: Mutex<SlotState>,
 }
 
@@ -59,12 +59,13 @@ struct SlotState {
 }
 
 impl FetchSessionCache {
-    /// `max.incremental.fetch.session.cache.slots`.
-    pub fn new(consumer_slots_max: usize) -> FetchSessionCache {
+    /// `consumer_slots_max` is `max.incremental.fetch.session.cache.slots`.
+    pub fn new(consumer_slots_max: usize, idle_max: Duration) -> FetchSessionCache {
         let slots = Slots { consumers: CowMap::default(), followers: CowMap::default() };
         FetchSessionCache {
             consumer_slots_max,
             first_epoch: 0,
+            idle_max,
             slots: ArcSwap::from_pointee(slots),
             changing: NodeMutex::default(),
         }
@@ -191,7 +192,8 @@ impl FetchSessionCache {
             consumer_partitions,
             session: Some(session),
         };
-        let slot = Arc::new(Slot { by_id, owner, is_follower, state: Mutex::new(state) });
+        let idle_max = self.idle_max;
+        let slot = Arc::new(Slot { by_id, owner, is_follower, idle_max, state: Mutex::new(state) });
 
         self.change(|slots| {
             let id = slots.unused_id(draw);
@@ -291,7 +293,7 @@ impl Slot {
     }
 
     fn is_idle(&self, now: Instant) -> bool {
-        now.since(self.state().used) > IDLE_MAX
+        now.since(self.state().used) > self.idle_max
     }
 
     fn state(&self) -> MutexGuard<'_, SlotState> {
@@ -316,11 +318,14 @@ mod tests {
 
     type Cache = FetchSessionCache;
 
+    const IDLE_MAX: Duration = Duration::from_secs(120);
+
     #[test]
     fn of_a_partition_named_twice_the_last_counts() {
         let mut request = request(0, -1, &[1, 2, 1]);
         request.topics[0].partitions[2].fetch_offset = 7;
-        let session = Cache::new(1).begin(request, false, NOW).expect("no session is needed");
+        let session =
+            Cache::new(1, IDLE_MAX).begin(request, false, NOW).expect("no session is needed");
         let targets = session.partitions.values().map(|cached| &cached.target);
         let requested = targets.map(|target| (target.key.partition, target.fetch_offset));
         assert_eq!(requested.collect::<Vec<_>>(), [(1, 7), (2, 0)]);
@@ -368,7 +373,7 @@ mod tests {
 
     /// A cache whose only slot is taken.
     fn opened() -> Cache {
-        let cache = Cache::new(1);
+        let cache = Cache::new(1, IDLE_MAX);
         assert_eq!(serve(&cache, request(0, 0, &[0, 1, 2]), [quiet(); 3]), [0, 1, 2]);
         cache
     }
@@ -379,7 +384,7 @@ mod tests {
 
     #[test]
     fn all_consumers_together_have_a_bounded_number_of_partitions() {
-        let (cache, all) = (Cache::new(10), Vec::from_iter(0..PARTITIONS_MAX as i32));
+        let (cache, all) = (Cache::new(10, IDLE_MAX), Vec::from_iter(0..PARTITIONS_MAX as i32));
         let open = |cache: &Cache, partitions: &[i32], follower, now| {
             let mut session = cache.begin(request(0, 0, partitions), false, now).unwrap();
             session.take_active(&Reader { follower, ..Reader::default() });

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::cache::Cached;
 use super::leader::unavailable;
-use super::{Attempt, Location, Schemas, WAIT_MAX, no_leader};
+use super::{Attempt, Location, Schemas, no_leader};
 use crate::admin::schemas;
 use crate::admin::schemas::web::{self, WebRegistry};
 use crate::config::schemas::{EXTERNAL_URL, TOPIC};
@@ -76,9 +76,10 @@ impl Schemas {
 
     /// For the built-in registry's own API. With another registry, the cache is that one's.
     pub(super) async fn resolve_here(&self, key: SchemaKey) -> Found {
+        let wait_max = self.wait_max();
         match self.has_external() {
-            true => self.ask_leader(key, Freshness::Recent, WAIT_MAX).await,
-            false => self.resolve(key, Freshness::Recent, WAIT_MAX).await,
+            true => self.ask_leader(key, Freshness::Recent, wait_max).await,
+            false => self.resolve(key, Freshness::Recent, wait_max).await,
         }
     }
 

@@ -42,11 +42,8 @@ mod letter;
 
 const LOG_TARGET: &str = "ottla::broker::share_partitions::task";
 
-const TIME_LIMIT: Duration = Duration::from_secs(10);
 /// Of one batch of letters, and of the records that are read for it.
 const BYTES_MAX: usize = 1 << 20;
-/// An error of a disk or of the store does not say whether it will pass.
-const UNREADABLE_WAIT: Duration = Duration::from_secs(60);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// Connections to one broker. A topic that does not commit holds up only those that share its lane.
 const LANES: u8 = 8;
@@ -157,7 +154,8 @@ impl<'a> LetterWriter<'a> {
             }
             Err(error @ LetterError::Unreadable(_)) => {
                 let now = self.task.queues.env().clock().now();
-                if now.since(*self.unreadable_since.get_or_insert(now)) < UNREADABLE_WAIT {
+                let wait_max = self.task.queues.env().duration(Bound::UnreadableLetterWait);
+                if now.since(*self.unreadable_since.get_or_insert(now)) < wait_max {
                     return Err(error);
                 }
                 letters.truncate(1);
@@ -262,10 +260,11 @@ async fn produce(
     index: i32,
     batch: Bytes,
 ) -> Result<(), LetterError> {
+    let time_limit = queues.env().duration(Bound::DeadLetterWrite);
     if let Some(log) = queues.storage.partition(topic, index).ok().and_then(LedPartition::new) {
         let refused = |error: ProduceError| LetterError::Refused(error.to_code());
         let end = log.append(&batch, None).map_err(refused)?;
-        let committed = queues.env().clock().timeout(TIME_LIMIT, log.committed(end)).await;
+        let committed = queues.env().clock().timeout(time_limit, log.committed(end)).await;
         return committed
             .or(Err(LetterError::Refused(ErrorCode::RequestTimedOut)))?
             .map_err(refused);
@@ -277,7 +276,7 @@ async fn produce(
         TopicProduceData { name: Text::new(&topic.name), topic_id: topic.id, partition_data };
     let request = ProduceRequest {
         acks: -1,
-        timeout_ms: TIME_LIMIT.as_millis() as i32,
+        timeout_ms: time_limit.as_millis() as i32,
         topic_data: vec![data],
         ..ProduceRequest::default()
     };
@@ -287,7 +286,7 @@ async fn produce(
         "dead-letters",
         lane.into(),
         &request,
-        2 * TIME_LIMIT,
+        2 * time_limit,
     );
     let (_, response) = call.await?;
     let result = response.responses.first().and_then(|it| it.partition_responses.first());

@@ -24,12 +24,11 @@ use crate::partition::list_offsets::ListOffsetsParams;
 use crate::protocol::error::ErrorCode;
 use crate::queues::Queues;
 use crate::to_code::ToCode;
+use crate::types::bound::Bound;
 use crate::types::retry_warning::RetryWarning;
 
 const LOG_TARGET: &str = "ottla::broker::share_partitions::task";
 
-/// How often the task asks whether its state was reset, and logs what was dropped.
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_millis(100);
 const LETTER_RETRY: Duration = Duration::from_secs(1);
 
@@ -217,7 +216,8 @@ impl Task {
     /// Ends the locks that run out, and returns when the share partition is of no more use.
     async fn check(&self) -> Result<Infallible, Inactive> {
         let clock = self.queues.env().clock();
-        let mut interval_end = clock.now().after(CHECK_INTERVAL);
+        let interval = self.queues.env().duration(Bound::SharePartitionCheck);
+        let mut interval_end = clock.now().after(interval);
         loop {
             self.check_leader()?;
             let rules = self.options().rules;
@@ -228,7 +228,7 @@ impl Task {
             if now >= interval_end {
                 let _ = self.share.change(&rules, Window::request_write);
                 self.share.lock().losses.on_check();
-                interval_end = now.after(CHECK_INTERVAL);
+                interval_end = now.after(interval);
             }
             let checks_at = {
                 let mut state = self.share.lock();

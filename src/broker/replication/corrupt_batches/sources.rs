@@ -5,7 +5,6 @@
 
 use std::ops::Range;
 use std::pin::Pin;
-use std::time::Duration;
 
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -14,10 +13,8 @@ use crate::log::verify::Hole;
 use crate::partition::corruption::ReplicaExcerpt;
 use crate::peers::cluster::ClusterView;
 use crate::peers::peer_call::{PeerCall, PeerReply};
+use crate::types::bound::Bound;
 use crate::types::{NodeId, Offset, TopicIdPartition};
-
-const PEER_WAIT_MAX: Duration = Duration::from_secs(5);
-const STORE_WAIT_MAX: Duration = Duration::from_secs(15);
 
 /// Reads the first batches of some offsets from the object store, which belongs to a higher layer.
 pub(crate) type StoreReader =
@@ -136,7 +133,8 @@ impl<'a> Sources<'a> {
             return None;
         };
         let call = PeerCall::Batches(self.id, offsets);
-        match self.cluster.call_peer(&address, "corrupt-batches", call, PEER_WAIT_MAX).await {
+        let wait_max = self.cluster.env.duration(Bound::RepairPeerWait);
+        match self.cluster.call_peer(&address, "corrupt-batches", call, wait_max).await {
             Ok(PeerReply::Batches(reply)) => {
                 self.fetched_bytes += reply.excerpt.batches.len() as u64;
                 Some(reply)
@@ -155,7 +153,8 @@ impl<'a> Sources<'a> {
 
     async fn ask_store(&mut self, offsets: Range<Offset>) -> Option<Excerpt> {
         let reading = (self.store)(self.id, offsets);
-        let read = self.cluster.env.clock().timeout(STORE_WAIT_MAX, reading).await;
+        let wait_max = self.cluster.env.duration(Bound::RepairStoreWait);
+        let read = self.cluster.env.clock().timeout(wait_max, reading).await;
         if read.is_err() {
             self.is_any_unknown = true;
             self.sources.retain(|source| *source != Source::Store);

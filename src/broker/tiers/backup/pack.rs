@@ -20,9 +20,9 @@ use crate::remote::writer::ObjectWriter;
 use crate::tiers::tiering::leader::LedManifest;
 use crate::tiers::tiering::schedule::eager_bytes;
 use crate::tiers::tiering::{TierError, Tiering};
+use crate::types::bound::Bound;
 use crate::types::{Instant, LeaderEpoch, Offset};
 
-const OBJECTS_IN_FLIGHT_MAX: usize = 4;
 /// On a slow link so many bytes become a segment. That is progress, and a pack that comes too late is none.
 const SLOW_EAGER_BYTES: u64 = 256 << 10;
 /// Records that were deleted since the cut get no segment any more. So many of one partition are packed.
@@ -49,7 +49,7 @@ impl Backup {
                 bucket,
                 PACKS.to_owned(),
                 catalog.end,
-                Arc::new(Semaphore::new(OBJECTS_IN_FLIGHT_MAX)),
+                Arc::new(Semaphore::new(self.cluster.env.bound(Bound::PackedObjects))),
             ),
             previous: last_point(bucket, catalog).await?,
             numbers: (catalog.end, self.reach()),

@@ -17,7 +17,6 @@ const LOADING_MAX: usize = 64;
 const SLOT_BYTES_MIN: u64 = 32 << 10;
 /// For so long a failure is the answer, and unread bytes keep their place.
 const FRESH: Duration = Duration::from_secs(1);
-const IDLE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Download {
@@ -111,9 +110,9 @@ impl DownloadCache {
         self.slots.entry(extent).and_modify(|it| it.is_spent = true);
     }
 
-    pub fn remove_idle(&mut self, now: Instant) {
+    pub fn remove_idle(&mut self, idle_max: Duration, now: Instant) {
         self.slots
-            .retain(|_, it| it.download == Download::Running || now.since(it.used_at) < IDLE_MAX);
+            .retain(|_, it| it.download == Download::Running || now.since(it.used_at) < idle_max);
     }
 }
 
@@ -127,8 +126,9 @@ mod tests {
         let block = |at| Extent { at, len: 1 << 20, ..Extent::default() };
         assert_eq!([0, 1, 2].map(|at| cache.reserve(block(at), true, now)), [true, true, false]);
         assert_eq!([2, 3, 4].map(|at| cache.reserve(block(at), false, now)), [true, true, false]);
-        let later = now.after(2 * IDLE_MAX);
-        cache.remove_idle(later);
+        let idle_max = Duration::from_secs(60);
+        let later = now.after(2 * idle_max);
+        cache.remove_idle(idle_max, later);
         assert!(!cache.reserve(block(4), false, later));
         (0..4).for_each(|at| cache.finish(block(at), Download::Blocks(Bytes::new()), later));
         assert!(!cache.reserve(block(4), false, later));

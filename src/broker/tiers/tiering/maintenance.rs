@@ -4,7 +4,6 @@
 //! records are uploaded until there is room for it again.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use crate::config::store::RESTORE_SOURCES;
 use crate::env::Env;
@@ -14,9 +13,8 @@ use crate::remote::format::manifest_key;
 use crate::remote::identity::{IDENTITY_KEY, RESERVE_KEY, StoreIdentity};
 use crate::remote::manifest::Manifest;
 use crate::tiers::tiering::{TICK_MAX, TICK_MIN, TierError, Tiering};
+use crate::types::bound::Bound;
 use crate::types::{Instant, LeaderEpoch, TopicIdPartition};
-
-const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 struct RoomProbe {
@@ -74,7 +72,7 @@ impl Tiering {
         {
             return Ok(());
         }
-        probe.due_at = self.now().after(PROBE_INTERVAL);
+        probe.due_at = self.now().after(self.cluster.env.duration(Bound::StoreProbeInterval));
 
         if errors > 0 {
             bucket.load::<StoreIdentity>(IDENTITY_KEY).await?;

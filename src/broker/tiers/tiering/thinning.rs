@@ -1,7 +1,5 @@
 //! At most once in a sweep, one broker thins out the old restore points. `remote/deletion` decides which stay.
 
-use std::time::Duration;
-
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::peers::peer_call::{BackupCall, PeerReply};
@@ -11,9 +9,7 @@ use crate::remote::deletion::Thinning;
 use crate::remote::point::{PointId, RestorePoint};
 use crate::remote::thinning::{NextKept, ThinningStep};
 use crate::tiers::tiering::{TierError, Tiering};
-
-/// After this time a long backlog waits for the next sweep.
-const PASS_MAX: Duration = Duration::from_secs(600);
+use crate::types::bound::Bound;
 
 /// What one sweep may thin out.
 #[derive(Clone, Copy)]
@@ -44,7 +40,7 @@ impl Tiering {
         let mut packs = None;
         let mut must_return = false;
         let listed = bucket.list_points().await?;
-        let deadline = self.now().after(PASS_MAX);
+        let deadline = self.now().after(self.cluster.env.duration(Bound::ThinningPass));
 
         while let Some(number) = first_with_successor(&listed, from)
             && self.now() < deadline

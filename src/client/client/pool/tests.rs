@@ -44,7 +44,7 @@ async fn another_node_at_the_address_gets_no_call() {
         fake_node::start(&env, PORT, 2, kind).await;
         assert_eq!(ask(&pool, "two").await.unwrap(), 2);
         let connections = env.net().ports_drawn();
-        clock.advance(2 * UNVERIFIED_AGE_MAX);
+        clock.advance(2 * Bound::UnverifiedConnection.production_duration());
         assert_eq!(ask(&pool, "two").await.unwrap(), 2);
         assert_eq!(env.net().ports_drawn(), connections, "the right connection is kept");
     }
@@ -59,10 +59,10 @@ async fn a_connection_to_a_node_that_checks_no_identity_is_renewed() {
         assert_eq!(ask(&pool, "two").await.unwrap(), 3);
         wrong.abort();
         settle().await;
-        clock.advance(UNVERIFIED_AGE_MAX);
+        clock.advance(Bound::UnverifiedConnection.production_duration());
         assert_eq!(ask(&pool, "two").await.unwrap(), 3, "it stays while no other can be made");
         fake_node::start(&env, PORT, 2, kind).await;
-        clock.advance(UNVERIFIED_AGE_MAX);
+        clock.advance(Bound::UnverifiedConnection.production_duration());
         assert_eq!(ask(&pool, "two").await.unwrap(), 2);
     }
 }

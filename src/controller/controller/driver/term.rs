@@ -82,7 +82,7 @@ impl Term {
             led,
             layers: settings.layers_at(replay.image()),
             sessions: Sessions::new(settings.node, session_timeout, replay.image(), now),
-            tasks: PeriodicTasks::new(settings, now),
+            tasks: PeriodicTasks::new(settings, |bound| env.duration(bound), now),
             suspects: vec![],
             check_suspects_at: None,
             replay,

@@ -34,12 +34,9 @@ use crate::quorum::voters::{Voter, VoterEndpoint, VoterSet, endpoint_named};
 use crate::quorum::wire;
 use crate::quorum::wire::voter_changes::{self as messages, Refusal};
 use crate::types::address::format_address;
+use crate::types::bound::Bound;
 use crate::types::{LeaderEpoch, Offset};
 
-/// How long a broker waits for the leader. The leader itself waits for a new voter and for the commit.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a broker looks for a leader: a fetch timeout and an election, with the default options.
-const ELECTION_WAIT: Duration = Duration::from_secs(5);
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 const NOT_LEADER: i16 = ErrorCode::NotLeaderOrFollower as i16;
 const KRAFT_VERSION: &str = "kraft.version";
@@ -61,13 +58,14 @@ impl Quorum {
         error_code: fn(&R::Response) -> i16,
     ) -> Option<R::Response> {
         let clock = self.shared.env.clock();
-        let deadline = clock.now().after(ELECTION_WAIT);
+        let wait_max = self.shared.env.duration(Bound::QuorumLeaderCall);
+        let deadline = clock.now().after(self.shared.env.duration(Bound::QuorumLeaderSearch));
         while !self.is_leader() && clock.now() < deadline {
             let answer = async {
                 let (id, address) = self.other_leader()?;
                 let (leader, Shared { env, pool, .. }) =
                     (Peer { id, address: address? }, &*self.shared);
-                envelope::forward((env, pool), &leader, (caller, request, i16::MAX), LEADER_TIMEOUT)
+                envelope::forward((env, pool), &leader, (caller, request, i16::MAX), wait_max)
                     .await
                     .ok()
             };
@@ -98,7 +96,8 @@ impl Quorum {
     ) -> Option<Result<R::Response, CallError>> {
         let (id, address) = self.other_leader()?;
         let leader = Peer { id, address: address? };
-        let answer = self.shared.pool.call_node(&leader, purpose, request, LEADER_TIMEOUT).await;
+        let wait_max = self.shared.env.duration(Bound::QuorumLeaderCall);
+        let answer = self.shared.pool.call_node(&leader, purpose, request, wait_max).await;
         Some(answer.map(|(_, response)| response))
     }
 

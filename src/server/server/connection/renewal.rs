@@ -5,7 +5,8 @@ use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::server::close_reason::CloseReason;
 use crate::server::login::Login;
-use crate::server::pending::{LOGIN_WAIT_MAX, Unfinished};
+use crate::server::pending::Unfinished;
+use crate::types::bound::Bound;
 
 impl Connection {
     /// Ready at a shutdown, or when the credential of the session is deleted.
@@ -44,8 +45,9 @@ impl Connection {
             shared.logins.of_listener(&self.client.listener.name).expect("it gave the session");
         let renewal =
             Login { shared, listener, client: &self.client, wire: &mut self.wire }.renew(old);
-        let renewed = shared.env.clock().timeout(LOGIN_WAIT_MAX, renewal).await;
-        let mut new = renewed.map_err(|_| Unfinished::TimedOut(LOGIN_WAIT_MAX))??;
+        let wait_max = shared.env.duration(Bound::Login);
+        let renewed = shared.env.clock().timeout(wait_max, renewal).await;
+        let mut new = renewed.map_err(|_| Unfinished::TimedOut(wait_max))??;
         if let (Some(new), Some(old)) = (&mut new.revocation, &old.revocation) {
             new.share_signal(old);
         }

@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use super::*;
 use crate::broker::registration::{self, RegisterError};
 use crate::controller::testing::TestController;
-use crate::log::deleted_files;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
 use crate::protocol::messages::broker_registration_request::BrokerRegistrationRequest;
+use crate::types::bound::Bound;
 
 /// Has the controller take another process for this broker. Returns the registration of that process.
 async fn replace_registration(world: &World) -> BrokerRegistrationRequest {
@@ -126,6 +126,6 @@ async fn a_deleted_log_whose_removal_fails_is_removed_later() {
     world.pass(SECOND).await;
     assert!(is_there());
     disk.set_fault(|_| None);
-    world.pass(deleted_files::RETRY_INTERVAL).await;
+    world.pass(Bound::RemovalRetry.production_duration()).await;
     assert!(!is_there());
 }

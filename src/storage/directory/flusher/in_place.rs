@@ -7,13 +7,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::{DirectoryOffline, FLUSHING, Flushable, Phase, Shared, WRITE_BACK};
-use crate::directory::batch_sync::{SYNCED_TOGETHER_MIN, sync_batch};
+use crate::directory::batch_sync::sync_batch;
 use crate::env::Env;
 use crate::env::disk::File;
 use crate::log::flush_batch::FlushBatch;
-
-/// The flushes that run side by side. The metadata log does not wait for one of them to end.
-const TASKS_MAX: usize = 16;
+use crate::types::bound::Bound;
 
 #[derive(Default)]
 pub(super) struct InPlaceQueue {
@@ -84,7 +82,7 @@ impl Shared {
             self.changed.notify_waiters();
         }
 
-        if is_partition && queue.in_place.tasks >= TASKS_MAX {
+        if is_partition && queue.in_place.tasks >= self.env.bound(Bound::FlushTasks) {
             return queue.in_place.waiting.push_back(log);
         }
         queue.in_place.tasks += 1;
@@ -106,7 +104,7 @@ impl Shared {
 
         if !batch.is_empty() {
             let flags: Vec<_> = logs.iter().map(|log| log.flush_flags()).collect();
-            let sync = || sync_batch(self.env.disk(), &self.directory, &batch);
+            let sync = || sync_batch(&self.env, &self.directory, &batch);
             self.sync_alone(&flags, self.timed_flush(sync())).await;
         }
         drop(batch);
@@ -122,7 +120,7 @@ impl Shared {
     fn take_waiting(&self) -> Vec<Arc<dyn Flushable>> {
         let mut queue = self.queue();
         let InPlaceQueue { waiting, tasks, .. } = &mut queue.in_place;
-        if waiting.len() >= SYNCED_TOGETHER_MIN {
+        if waiting.len() >= self.env.bound(Bound::FilesSyncedTogether) {
             return std::mem::take(waiting).into();
         }
         if let Some(log) = waiting.pop_front() {

@@ -145,7 +145,7 @@ impl<'a> SmallFlushes<'a> {
 
                 let flags: Vec<_> =
                     self.covered.iter().map(|each| each.log.flush_flags()).collect();
-                let sync = sync_batch(shared.env.disk(), &shared.directory, &self.segments);
+                let sync = sync_batch(&shared.env, &shared.directory, &self.segments);
                 shared.sync_alone(&flags, shared.timed_flush(sync)).await;
                 Ok(())
             }

@@ -177,7 +177,8 @@ impl Flusher {
             0 => bound,
             share => bound.min(share as usize),
         };
-        shared.queue().journaled = LiveLogs::new(bytes_max);
+        let time_max = shared.env.duration(Bound::JournalGeneration);
+        shared.queue().journaled = LiveLogs::new(bytes_max, time_max);
         *shared.journal.lock().await = Some(first);
         Some(spare)
     }

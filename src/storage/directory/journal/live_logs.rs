@@ -5,10 +5,6 @@ use std::time::Duration;
 
 use crate::types::{Instant, TopicIdPartition};
 
-/// Linux writes a page back after 30 seconds, with those of all other files at once, and a flush
-/// then waits behind them. Our own writeback comes first.
-const GENERATION_TIME_MAX: Duration = Duration::from_secs(20);
-
 /// A generation lasts until the fsync of each of its logs is spread over so many bytes.
 const GENERATION_BYTES_PER_LOG: usize = 128 << 10;
 
@@ -23,16 +19,26 @@ pub(crate) struct LiveLogs<L> {
     used_bytes: usize,
     /// The size at which a file is full. It is 0 until the files exist.
     bytes_max: usize,
+    /// How long a generation lasts at most.
+    time_max: Duration,
+}
+
+/// Without files the journal has no room.
+impl<L: Clone> Default for LiveLogs<L> {
+    fn default() -> LiveLogs<L> {
+        LiveLogs::new(0, Duration::ZERO)
+    }
 }
 
 impl<L: Clone> LiveLogs<L> {
-    pub fn new(bytes_max: usize) -> LiveLogs<L> {
+    pub fn new(bytes_max: usize, time_max: Duration) -> LiveLogs<L> {
         LiveLogs {
             current: BTreeMap::new(),
             previous: BTreeMap::new(),
             begun: None,
             used_bytes: 0,
             bytes_max,
+            time_max,
         }
     }
 
@@ -54,7 +60,7 @@ impl<L: Clone> LiveLogs<L> {
         let wanted_bytes = self.current.len() * GENERATION_BYTES_PER_LOG;
         let eighth = self.bytes_max / 8;
         let is_large = self.used_bytes >= wanted_bytes.clamp(eighth, 7 * eighth);
-        self.begun.map(|begun| if is_large { begun } else { begun.after(GENERATION_TIME_MAX) })
+        self.begun.map(|begun| if is_large { begun } else { begun.after(self.time_max) })
     }
 
     /// To be called before the entry is written, because even a failed write may leave all of it.

@@ -122,6 +122,7 @@ async fn write_segments(
     outline: &Outline,
     segments: &[SegmentId],
 ) -> Result<(), DirectoryError> {
+    let env = directory.files.env();
     let disk = directory.files.disk();
     let path = directory.files.path();
     let open = |id: &SegmentId| Target::open(directory, &outline.logs[&id.log].name, *id);
@@ -143,7 +144,7 @@ async fn write_segments(
 
     let mut batch = FlushBatch::default();
     targets.into_iter().filter_map(Target::into_file).for_each(|file| batch.add_file(file));
-    sync_batch(disk, path, &batch).await.map_err(io_error("sync the segments in", path))
+    sync_batch(env, path, &batch).await.map_err(io_error("sync the segments in", path))
 }
 
 /// The appends that are not void, by the index of their segment. `None` if a frame is not intact.
