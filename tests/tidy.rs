@@ -6,6 +6,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+mod bounds;
+
 const LINES_MAX: usize = 800;
 
 /// Lowest first. A module may import itself and what stands in an earlier layer, but not its
