@@ -14,7 +14,7 @@
 
 use ottla_sim_invariants::{Invariant, Violation, cases, causes, coordinators, partition_changes};
 use ottla_sim_plan as plan;
-use ottla_sim_world::{disk, fields, store, trace, triggers, world};
+use ottla_sim_world::{disk, fields, prng, store, trace, triggers, world};
 
 use crate as check;
 

@@ -57,6 +57,7 @@ mod expected_producers;
 mod expired_fetches;
 mod fetches;
 mod files;
+mod flipped_batches;
 pub mod image;
 mod indexes;
 mod journal;
@@ -128,6 +129,8 @@ struct State {
     nodes: usize,
     /// Replicas that have lost records, until they are opened anew.
     damaged: BTreeSet<Log>,
+    /// Replicas in which bits have flipped, also after their repair.
+    flipped: BTreeMap<Log, flipped_batches::SegmentFiles>,
     /// New leaders and in-sync sets, for the trace.
     elections: Vec<String>,
     /// When the last event happened.
@@ -466,6 +469,8 @@ impl State {
 
     fn check_log(&mut self, disk: &NodeDisk, log: Log, event: &Event) -> Verdict {
         let now = self.now;
+        self.follow_repairs(disk, log)?;
+        let is_swapping = self.is_swapping_repair(disk, log);
         if let Event::LogOpened { .. } = event {
             self.forget_if_returned(log);
             return self.recovered(disk, log, event);
@@ -510,7 +515,9 @@ impl State {
             Event::OutOfOrderSequence { sent, .. } => sequences.on_refused(log, sent)?,
             Event::ProducersChecked { producers, .. } => {
                 sequences.on_producers(log, producers, &replica.batches)?;
-                check_indexes(disk, log, replica)?;
+                if !is_swapping {
+                    check_indexes(disk, log, replica)?;
+                }
             }
             Event::Durable { end, .. } => check_durable(disk, log, replica, *end)?,
             Event::Acknowledged { base, end, acks, .. } => {

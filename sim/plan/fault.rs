@@ -156,6 +156,10 @@ pub enum Fault {
         node: usize,
         down_ms: u64,
     },
+    /// A bit flips in the records of a committed batch. Only if the other replicas of its partition are intact.
+    FlipBatch {
+        node: usize,
+    },
     /// After `after_ms` the power fails, and the disk has lost what was written since now, or everything. Only if
     /// all its partitions have another complete replica, and `min.insync.replicas` above 1.
     RollBack {
@@ -359,6 +363,7 @@ impl Fault {
             Fault::RollBack { .. } | Fault::DamageFile { .. } | Fault::LoseDisk { .. } => {
                 Class::Damage
             }
+            Fault::FlipBatch { .. } => Class::Damage,
             Fault::Reset { .. }
             | Fault::Hold { .. }
             | Fault::Sever { .. }
@@ -444,6 +449,7 @@ impl Fault {
             | Fault::FewFiles { node, .. }
             | Fault::Damage { node, .. }
             | Fault::DamageReplica { node, .. }
+            | Fault::FlipBatch { node }
             | Fault::RollBack { node, .. }
             | Fault::DamageFile { node, .. }
             | Fault::LoseDisk { node, .. }

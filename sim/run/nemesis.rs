@@ -265,6 +265,12 @@ impl Nemesis {
                 self.damage_replica(node);
                 self.run_after(down_ms, move |world| world.start(node));
             }
+            Fault::FlipBatch { node } => {
+                let prng = &mut planned.prng(self.plan.seed);
+                let flipped = self.checker.flip_batch(world, &self.plan, node, prng);
+                world
+                    .record("nemesis", flipped.unwrap_or(format!("#{} finds nothing", planned.id)));
+            }
             Fault::RollBack { node, how, after_ms, down_ms } => {
                 self.roll_back(planned, (node, how), (after_ms, down_ms));
             }

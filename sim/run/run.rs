@@ -596,7 +596,7 @@ async fn wait_for_clients(
 /// Waits until all replicas are in sync, and all reassignments have ended. A restart would hide a leader that is stuck.
 async fn wait_until_replicated(world: &World, checker: &StateChecker) -> Result<(), Failure> {
     let mut deadline = Deadline::new(world.now() + SETTLE_MAX, BACKLOG_PAUSE_MAX);
-    while let Some(partition) = checker.under_replicated() {
+    while let Some(partition) = checker.under_replicated().or_else(|| checker.unrepaired(world)) {
         if deadline.has_passed(world.now(), checker.replicated_offsets()) {
             let evidence = format!("not in sync within {SETTLE_MAX:?} of healing: {partition}");
             return Err(violation_failure(Violation::new(Invariant::ServesOnceHealed, evidence)));

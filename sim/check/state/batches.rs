@@ -8,7 +8,7 @@ use std::path::Path;
 use ottla::types::{LeaderEpoch, Offset};
 
 use super::cleaning::CleanedSegment;
-use super::image::{self, Batch, View, segment_path, segments};
+use super::image::{self, Batch, Flip, View, segment_path, segments};
 use super::journal::JournalCursor;
 use super::{Log, Verdict, broken};
 use crate::check::Invariant::{
@@ -81,7 +81,18 @@ impl Batches {
 
     /// It has taken their place.
     pub fn on_replaced(&mut self) {
-        let Some(CleanedSegment { old, batches }) = self.cleaned.take() else { return };
+        if let Some(cleaned) = self.cleaned.take() {
+            self.replace(cleaned);
+        }
+    }
+
+    pub fn on_flipped(&mut self, base: Offset, flip: Flip) {
+        let at = self.list.partition_point(|batch| batch.base < base);
+        self.list[at].flip = Some(flip);
+    }
+
+    /// A cleaning or a repair has put a new segment in the place of old ones.
+    pub fn replace(&mut self, CleanedSegment { old, batches }: CleanedSegment) {
         let first = self.list.partition_point(|batch| batch.segment < old[0]);
         let end = self.list.partition_point(|batch| batch.segment <= old[old.len() - 1]);
         let tail = self.list.split_off(end);

@@ -257,9 +257,7 @@ impl Latest<'_> {
 
 impl Whole {
     fn read(image: &Image, known: &Batch) -> Option<Whole> {
-        let mut bytes = bytes::BytesMut::new();
-        image.read(known.position, known.size as usize, &mut bytes);
-        let batch = batch::Batch::parse(&bytes.freeze()).ok()?;
+        let batch = batch::Batch::parse(&known.bytes_in(image).freeze()).ok()?;
         Some(Whole { known: known.clone(), batch, is_aborted: false, is_open: false })
     }
 

@@ -150,7 +150,11 @@ impl State {
         self.check_cleaner(world, &disk, node)
     }
 
-    fn check_contents(&self, disk: &NodeDisk, log: Log) -> Verdict {
+    pub(super) fn check_contents(&self, disk: &NodeDisk, log: Log) -> Verdict {
+        if self.is_swapping_repair(disk, log) {
+            return Ok(());
+        }
+
         let is_compacted =
             topic_option(self.metadata.image(), log.topic, "cleanup.policy").is_some();
         let known = self.logs.get(&log).zip(self.committed_logs.get(&(log.topic, log.partition)));

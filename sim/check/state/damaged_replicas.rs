@@ -29,19 +29,29 @@ impl StateChecker {
         {
             return None;
         }
-        state.lost_ends.insert(log, replica.acked_end());
-        state.damaged.insert(log);
-        state.logs.remove(&log).map(|lost| lost.replica.dir)
+        state.give_up(log)
     }
 
     /// Whether the event is about such a replica.
     pub fn is_given_up(&self, node: usize, event: &Event) -> bool {
-        let log = event.log().map(|(topic, partition)| Log { node, topic, partition });
-        log.is_some_and(|log| self.state.lock().unwrap().damaged.contains(&log))
+        let Some((topic, partition)) = event.log() else { return false };
+        let log = Log { node, topic, partition };
+
+        let state = &mut *self.state.lock().unwrap();
+        state.give_up_if_flipped(log, event);
+        state.damaged.contains(&log)
     }
 }
 
 impl State {
+    /// Returns the directory of the replica.
+    pub(super) fn give_up(&mut self, log: Log) -> Option<PathBuf> {
+        let lost = self.logs.remove(&log)?.replica;
+        self.lost_ends.insert(log, lost.acked_end());
+        self.damaged.insert(log);
+        Some(lost.dir)
+    }
+
     /// To be called when a log was opened.
     pub(super) fn check_replaced(&mut self, log: Log) -> Verdict {
         if !self.damaged.remove(&log) {

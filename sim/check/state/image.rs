@@ -37,6 +37,15 @@ pub struct Batch {
     pub max_timestamp_ms: i64,
     pub sent: Option<BatchSequence>,
     pub is_control: bool,
+    /// A fault has damaged the batch. A repair may have undone that since.
+    pub flip: Option<Flip>,
+}
+
+/// A bit of a batch, by the number of its byte in the batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Flip {
+    pub at: u64,
+    pub bit: u8,
 }
 
 impl View {
@@ -105,6 +114,7 @@ pub fn read(image: &Image, segment: Offset, position: u64) -> Option<Batch> {
         max_timestamp_ms: header.max_timestamp_ms(),
         sent,
         is_control: header.is_control(),
+        flip: None,
     })
 }
 
@@ -113,12 +123,35 @@ impl Batch {
         self.position + self.size
     }
 
+    /// The bytes after the header.
+    pub fn records(&self) -> std::ops::Range<u64> {
+        HEADER_BYTES as u64..self.size
+    }
+
+    /// What lies at the batch's place in the file of its segment, without the damage of a fault.
+    pub fn bytes_in(&self, image: &Image) -> BytesMut {
+        let mut bytes = BytesMut::new();
+        image.read(self.position, self.size as usize, &mut bytes);
+        if let Some(Flip { at, bit }) = self.flip
+            && bytes.len() as u64 == self.size
+            && !self.has_bytes(&bytes)
+        {
+            bytes[at as usize] ^= 1 << bit;
+        }
+        bytes
+    }
+
+    /// Whether the batch is there with its flipped bit.
+    pub fn is_damaged(&self, volume: &Volume, dir: &Path) -> bool {
+        self.flip.is_some()
+            && self.is_in(volume, View::Cache, dir)
+            && !Batch { flip: None, ..self.clone() }.is_in(volume, View::Cache, dir)
+    }
+
     /// With its records.
     pub fn whole(&self, volume: &Volume, view: View, dir: &Path) -> Option<batch::Batch> {
         let image = view.file(volume, &segment_path(dir, self.segment))?;
-        let mut bytes = BytesMut::new();
-        image.read(self.position, self.size as usize, &mut bytes);
-        batch::Batch::parse(&bytes.freeze()).ok()
+        batch::Batch::parse(&self.bytes_in(image).freeze()).ok()
     }
 
     /// The batch is there, byte for byte. Spares the checksum: it is part of the bytes that were
@@ -126,9 +159,7 @@ impl Batch {
     pub fn is_in(&self, volume: &Volume, view: View, dir: &Path) -> bool {
         let path = segment_path(dir, self.segment);
         let Some(image) = view.file(volume, &path) else { return false };
-        let mut bytes = BytesMut::new();
-        image.read(self.position, self.size as usize, &mut bytes);
-        self.has_bytes(&bytes)
+        self.has_bytes(&self.bytes_in(image))
     }
 
     pub fn has_bytes(&self, bytes: &[u8]) -> bool {

@@ -40,6 +40,7 @@ pub fn batch(base: i64, end: i64, epoch: i32, hash: u64) -> Batch {
         max_timestamp_ms: 0,
         sent: None,
         is_control: false,
+        flip: None,
     }
 }
 
