@@ -43,6 +43,7 @@ use crate::plan::{DATA_DIR, Plan, SECOND_DIR};
 use crate::triggers::{Milestone, Window};
 use crate::world::World;
 
+pub mod advances;
 mod background;
 mod batches;
 mod cleaning;

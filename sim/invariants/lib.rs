@@ -155,6 +155,8 @@ invariants! {
         "a producer gets an error that ends a real client only when it was fenced or took too long",
     ServesOnceHealed "I50"
         "once healed, the broker takes and serves records within a minute",
+    EveryPartyAdvances "I150"
+        "while the load goes on after the faults, each client, node and replica keeps up, and none is set back",
     ProgressDuringFault "I54"
         "while one node of three stays full, dead or cut off, the others change metadata and take records",
     DeposedLeaderStops "I130"
@@ -286,6 +288,7 @@ impl Invariant {
         matches!(
             self,
             Invariant::ServesOnceHealed
+                | Invariant::EveryPartyAdvances
                 | Invariant::ProgressDuringFault
                 | Invariant::TransactionsEnd
                 | Invariant::CompactionMakesProgress

@@ -19,6 +19,7 @@ use crate::world::{Hardware, Kill};
 use ottla::types::cold::ColdCollect;
 
 mod addresses;
+mod calm;
 mod cleanup;
 mod clients;
 mod faults;
@@ -317,6 +318,8 @@ impl Plan {
             has_no_budget: false,
             faults: vec![],
             core: vec![],
+            calm_ms: None,
+            misstep_percent: 0,
             last_stop: configuration.happens(STOPS_AT_END),
             idles: stream(16, 0).happens(IDLES_AT_END),
             last_kill: Some(last_power_loss(configuration)),

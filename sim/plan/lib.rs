@@ -227,6 +227,12 @@ pub struct Plan {
     /// others stay as they are until the clients are served again.
     #[serde(default)]
     pub core: Vec<usize>,
+    /// The load goes on after the faults, until all parties have advanced steadily for so long.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub calm_ms: Option<u64>,
+    /// How often members, transactional producers and readers with sessions repeat or skip a step.
+    #[serde(default)]
+    pub misstep_percent: u8,
     /// Whether the nodes are stopped in order, one after the other, before the last kill.
     #[serde(default)]
     pub last_stop: bool,

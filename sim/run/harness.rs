@@ -125,6 +125,10 @@ impl Harness for SimHarness {
         self.checker.published(node)
     }
 
+    fn committed_end(&self, of: TopicIdPartition) -> Offset {
+        self.checker.committed_end(of)
+    }
+
     fn voters_of_leaders(&self) -> Vec<BTreeSet<usize>> {
         self.checker.voters_of_leaders()
     }

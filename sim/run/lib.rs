@@ -15,7 +15,8 @@
 //! For the time of the plan, faults strike while the clients work. The rest of a run goes in this
 //! order:
 //!
-//! - All faults end. Administrators stop, producers wait for the results of their batches and send
+//! - All faults end, and administrators stop. In a plan with a `calm` stretch the load goes on, until
+//!   every party has shown its progress. Producers wait for the results of their batches and send
 //!   a last burst, and consumers must reach the end. One run in eight is idle for a while then
 //!   (`run/idle.rs`): all background work must end. In clusters that allow it a broker gets an
 //!   empty disk, and a killed one must be fenced early. Then there is one more power loss, and a
@@ -75,6 +76,7 @@ use ottla_sim_workload as workload;
 use ottla_sim_world::{disk, env, fields, history, net, prng, store, trace, triggers, world};
 
 mod broker;
+mod calm;
 mod coverage;
 mod deadline;
 pub mod drills;

@@ -47,6 +47,7 @@ use crate::workload::transact::copies;
 use crate::workload::{self, Role, Workload};
 use crate::world::{ClientPanic, Hardware, Kill, Running, World, client_program};
 
+mod calm_stretch;
 mod damaged_objects;
 mod history_watch;
 mod hooks;
@@ -457,7 +458,9 @@ async fn recover(
     // A broker that restarted after a crash may lack records, and leaves the in-sync sets: then others must
     // come back.
     let is_enough = |core: &BTreeSet<usize>| checker.core_with(core.clone()) == *core;
-    while !wait_for_clients(world, operator, budget, workload, || is_enough(&core)).await? {
+    while !calm_stretch::run(world, operator, checker, workload, &core).await?
+        || !wait_for_clients(world, operator, budget, workload, || is_enough(&core)).await?
+    {
         core = checker.core_with(core);
         nemesis.heal(&core);
     }

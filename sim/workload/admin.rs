@@ -5,7 +5,6 @@ use std::time::Duration;
 use ottla::client::fetch::{EARLIEST, LATEST};
 use ottla::client::{CallError, Client, Topic};
 use ottla::env::Env;
-use ottla::env::clock::Clock;
 use ottla::protocol::error::ErrorCode;
 use ottla::types::{Offset, TopicId};
 
@@ -17,7 +16,7 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, index: usize)
     workload.wait_for_topics(env).await;
     let mut asker = AdminClient::new(workload, name, workload.client(env, name));
     for AdminStep { after_ms, topic, act } in &workload.plan.admins[index].steps {
-        env.clock().sleep(Duration::from_millis(*after_ms)).await;
+        workload.pause(env, Duration::from_millis(*after_ms)).await;
         if workload.is_healed() {
             return;
         }

@@ -21,6 +21,7 @@ use ottla::protocol::wire::Text;
 use ottla::types::cold::ColdCollect;
 use ottla::types::{NodeId, Offset, TopicId};
 
+use super::calm::ReadingGoal;
 use super::model::is_calm;
 use super::record::{RecordHashes, hash_records};
 use super::{SeenTopics, Workload, topic_label};
@@ -39,11 +40,17 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, index: usize)
     let mut reader = ConsumerClient::new(env, workload, name, ours);
     let mut turns = ours.turns.iter().peekable();
     loop {
-        if workload.is_healed() && !ours.follows {
+        if workload.is_load_over() && !ours.follows {
             return;
         }
         let quiet = workload.is_quiet();
         let ended = match reader.fetch().await {
+            Ok(got_something) if workload.is_calm() => {
+                if !reader.has_reached_goal() && got_something {
+                    continue;
+                }
+                Ok(false)
+            }
             Ok(got_something) if !quiet || got_something => Ok(false),
             Ok(_) => reader.is_at_end().await,
             Err(error) => Err(error),
@@ -60,7 +67,7 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, index: usize)
                 workload.back_off(env, name, &error).await;
             }
         }
-        env.clock().sleep(Duration::from_millis(ours.pause_ms)).await;
+        workload.pause(env, Duration::from_millis(ours.pause_ms)).await;
         while !workload.is_healed()
             && let Some(turn) = turns.next_if(|turn| turn.at_ms * 1_000_000 <= workload.now())
         {
@@ -94,6 +101,7 @@ struct ConsumerClient<'a, E: Env> {
     needs_refresh: bool,
     /// Fetches since the producers have ended.
     quiet_fetches: u32,
+    goal: ReadingGoal,
 }
 
 /// A fetch session and its checker.
@@ -132,11 +140,23 @@ impl<'a, E: Env> ConsumerClient<'a, E> {
             refreshed_at: 0,
             needs_refresh: true,
             quiet_fetches: 0,
+            goal: ReadingGoal::default(),
         }
+    }
+
+    fn has_reached_goal(&mut self) -> bool {
+        let position = |(&(id, index), own): (&(_, u32), &Position)| ((id, index as i32), own.at);
+        let positions: Vec<_> = self.positions.iter().map(position).collect();
+        self.goal.on_read(self.workload, self.name, &positions)
     }
 
     fn options(&self) -> FetchOptions {
         let ConsumerPlan { wait_ms, bytes_min, bytes_max, .. } = *self.ours;
+        if self.workload.is_calm() {
+            // A response that has room for one batch would starve the later partitions.
+            return FetchOptions { wait_ms_max: wait_ms.min(20), bytes_min, bytes_max: 64 << 10 };
+        }
+
         // It asks one broker after another. To wait for news of one would delay what others still have.
         let wait_ms_max = match self.workload.is_quiet() {
             false => wait_ms,
@@ -239,6 +259,7 @@ impl<'a, E: Env> ConsumerClient<'a, E> {
         // In a cluster the broker may not have heard of the deletion.
         let heard_of = self.deleted.iter().filter(|_| self.workload.plan.nodes.len() == 1);
         let gone = heard_of.map(|wanted| wanted.topic_id).cold_collect();
+        self.workload.send_ahead(&mut self.client, node, &request).await?;
         let (starts, asked) = (self.workload.starts(), self.workload.now());
         let answer = self.client.fetch_in_session(session, node, &request).await?;
         let took = Duration::from_nanos(self.workload.now() - asked);
@@ -287,6 +308,10 @@ impl<'a, E: Env> ConsumerClient<'a, E> {
         let Some(position) = self.positions.get_mut(&place) else { return Ok(()) };
         match fetched {
             Ok(fetched) => {
+                if self.workload.plan.flips_batches() {
+                    // Until a damaged batch is repaired, a consumer gets it with a wrong checksum.
+                    fetched.batches()?;
+                }
                 self.near.extend(fetched.preferred_replica.map(|replica| (place, replica)));
                 let (session, at) = (position.session, position.at);
                 let sessioned = Some(session);

@@ -20,6 +20,7 @@ use ottla::protocol::wire::{Request, Text};
 use ottla::types::cold::ColdCollect;
 use ottla::types::{NodeId, TopicIdPartition};
 
+use super::calm::News;
 use super::group_member::GroupMember;
 use super::{RETRY, Workload};
 use crate::history::HistoryEvent;
@@ -48,11 +49,14 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, index: usize)
     workload.wait_for_topics(env).await;
     let mut member = Member::new(env, workload, name, &workload.plan.consumer_members[index]);
     let mut turns = member.plan.turns.iter().peekable();
-    while !(workload.is_healed() && member.is_complete().await) {
-        if let Err(error) = member.step().await {
-            member.back_off(&error).await;
+    while !(workload.is_load_over() && member.is_complete().await) {
+        let epoch = member.epoch;
+        match member.step().await {
+            Ok(()) if workload.is_calm() => member.report_step(epoch).await,
+            Ok(()) => {}
+            Err(error) => member.back_off(&error).await,
         }
-        env.clock().sleep(Duration::from_millis(member.plan.pause_ms)).await;
+        workload.pause(env, Duration::from_millis(member.plan.pause_ms)).await;
         while !workload.is_healed()
             && let Some((_, turn)) = turns.next_if(|(at_ms, _)| at_ms * 1_000_000 <= workload.now())
         {
@@ -120,7 +124,7 @@ impl<E: Env> GroupMember for Member<'_, E> {
         };
         self.coordinator = Some(coordinator);
         let asked = self.workload.now();
-        let answered = self.client.call(Some(coordinator), request).await;
+        let answered = self.workload.call(&mut self.client, Some(coordinator), request).await;
         self.standing = self.workload.coordinator_standing(self.name, GROUP, asked);
         match answered {
             Ok(_) if self.standing == Standing::Unknown => {
@@ -208,7 +212,18 @@ impl<'a, E: Env> Member<'a, E> {
         self.workload.assignments().on_gone(self.name);
     }
 
+    /// A member advances in a group that has stopped rebalancing, and has an owner for each partition.
+    async fn report_step(&mut self, before: Option<i32>) {
+        if before != self.epoch {
+            let why = format!("its epoch goes from {before:?} to {:?}", self.epoch);
+            self.workload.report(self.name, News::SetBack(why));
+        } else if self.epoch.is_some() && self.is_complete().await {
+            self.workload.report(self.name, News::Advanced);
+        }
+    }
+
     async fn back_off(&self, error: &CallError) {
+        self.workload.report(self.name, News::SetBack(error.to_string()));
         match error {
             CallError::ErrorResponse { code } => {
                 self.workload.note(self.name, format!("is told: {code}"));
@@ -245,6 +260,7 @@ impl<'a, E: Env> Member<'a, E> {
     async fn step(&mut self) -> Result<(), CallError> {
         match (self.is_classic, self.epoch) {
             (true, None) => self.join_classic().await?,
+            (_, Some(_)) if self.workload.skips(self.name, ApiKey::Heartbeat) => {}
             (true, Some(generation)) => self.classic_heartbeat(generation).await?,
             (false, _) => self.beat().await?,
         }
@@ -355,7 +371,7 @@ impl<'a, E: Env> Member<'a, E> {
     async fn take_turn(&mut self, turn: &ConsumerMemberTurn) -> Result<(), CallError> {
         match *turn {
             ConsumerMemberTurn::Silence { ms } => {
-                self.env.clock().sleep(Duration::from_millis(ms)).await;
+                self.workload.pause(self.env, Duration::from_millis(ms)).await;
             }
             ConsumerMemberTurn::Restart => {
                 self.client = self.workload.client(self.env, self.name);

@@ -8,6 +8,8 @@
 //! the clients of a run share. They judge responses by the models of `sim/invariants`, and learn of
 //! the brokers' insides only through [`Harness`]: this crate must not depend on `sim/check`.
 //!
+//! In many plans the clients repeat and skip steps (`missteps`), and go on after the faults (`calm`).
+//!
 //! The clients, and what is special about each:
 //!
 //! - producers: idempotent or not, acks 0, 1 or all, up to five requests on their way, with retries
@@ -108,6 +110,7 @@ use crate::plan::tenants::LOGIN_PORT;
 mod accounts;
 mod admin;
 mod auditor;
+pub mod calm;
 mod committer;
 mod consume;
 mod consumer_member;
@@ -120,6 +123,7 @@ mod last_reader;
 mod library;
 pub mod member;
 mod metered;
+mod missteps;
 mod model;
 mod monitor;
 mod mover;
@@ -139,7 +143,7 @@ pub mod voters;
 pub const BROKER_PORT: u16 = crate::plan::BROKER_PORT;
 
 /// How long a client waits for an answer.
-const CALL_MS_MAX: u64 = 5_000;
+pub const CALL_MS_MAX: u64 = 5_000;
 const RETRY: Duration = Duration::from_millis(100);
 
 /// Who takes part. Each is a process of its own, and its name stands in the history.
@@ -375,6 +379,10 @@ pub trait Harness: Send + Sync {
     fn published(&self, _node: usize) -> Offset {
         Offset(0)
     }
+    /// The highest high watermark of any replica.
+    fn committed_end(&self, _of: TopicIdPartition) -> Offset {
+        Offset(0)
+    }
     /// Each set of voters that a leader of the quorum has had in force, the oldest first.
     fn voters_of_leaders(&self) -> Vec<BTreeSet<usize>> {
         Vec::new()
@@ -414,6 +422,8 @@ pub struct Workload {
     /// By the name of a client.
     logins: Mutex<BTreeMap<String, ClientSecurity>>,
     healed: AtomicBool,
+    calm: calm::Calm,
+    missteps: Mutex<prng::Prng>,
     copied_offsets: AtomicI64,
     /// Clients that have not finished.
     running: Mutex<Vec<Role>>,
@@ -436,6 +446,7 @@ impl Workload {
         witness: Box<dyn Harness>,
     ) -> Arc<Workload> {
         let workload = Workload {
+            missteps: Mutex::new(missteps::stream(plan.seed)),
             plan,
             history: History::default(),
             bootstrap,
@@ -445,6 +456,7 @@ impl Workload {
             has_accounts: AtomicBool::new(false),
             logins: Mutex::default(),
             healed: AtomicBool::new(false),
+            calm: calm::Calm::default(),
             copied_offsets: AtomicI64::new(0),
             running: Mutex::default(),
             starts: Mutex::default(),
@@ -500,7 +512,7 @@ impl Workload {
     /// Nobody writes any more.
     fn is_quiet(&self) -> bool {
         let writes = |role: &Role| matches!(role, Role::Producer(_) | Role::Admin(_));
-        self.is_healed() && !self.running().iter().any(writes)
+        self.is_load_over() && !self.running().iter().any(writes)
     }
 
     /// The topics of the plan were created.

@@ -22,6 +22,7 @@ use ottla::protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use ottla::protocol::wire::{Request, Text};
 use ottla::types::{NodeId, TopicId};
 
+use super::calm::{News, PACE};
 use super::group_member::GroupMember;
 use super::{RETRY, Workload};
 use crate::invariants::Violation;
@@ -52,14 +53,16 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, index: usize)
         if let Err(error) = member.step().await {
             member.back_off(env, &error).await;
         }
-        env.clock().sleep(Duration::from_millis(plan.pause_ms)).await;
+        workload.pause(env, Duration::from_millis(plan.pause_ms)).await;
         while !workload.is_healed()
             && let Some((_, what)) =
                 interruptions.next_if(|(at_ms, _)| at_ms * 1_000_000 <= workload.now())
         {
             workload.note(name, format!("{what:?}"));
             match what {
-                Interruption::Silence { ms } => env.clock().sleep(Duration::from_millis(*ms)).await,
+                Interruption::Silence { ms } => {
+                    workload.pause(env, Duration::from_millis(*ms)).await
+                }
                 Interruption::Restart => {
                     member.client = workload.client(env, name);
                     member.forget();
@@ -76,6 +79,10 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, index: usize)
     loop {
         let was_member = member.generation.is_some();
         match member.step().await {
+            Ok(()) if was_member && workload.is_calm() => {
+                workload.report(name, News::Advanced);
+                env.clock().sleep(PACE).await;
+            }
             Ok(()) if was_member => return,
             Ok(()) => {}
             Err(error) => member.back_off(env, &error).await,
@@ -133,7 +140,7 @@ impl<E: Env> GroupMember for Member<'_, E> {
             None => self.find_coordinator().await?,
         };
         let asked = self.workload.now();
-        let answered = self.client.call(Some(coordinator), request).await;
+        let answered = self.workload.call(&mut self.client, Some(coordinator), request).await;
         self.standing = self.workload.coordinator_standing(self.name, GROUP, asked);
         if answered.is_err() {
             self.coordinator = None;
@@ -168,6 +175,7 @@ impl<E: Env> Member<'_, E> {
 
     /// That a group changes, or is not loaded yet, is no trouble.
     async fn back_off(&self, env: &E, error: &CallError) {
+        self.workload.report(self.name, News::SetBack(error.to_string()));
         match error {
             CallError::ErrorResponse { code } => {
                 self.workload.note(self.name, format!("is told: {code}"));
@@ -206,7 +214,9 @@ impl<E: Env> Member<'_, E> {
 
     async fn step(&mut self) -> Result<(), CallError> {
         let Some(generation) = self.generation else { return self.join().await };
-        self.classic_heartbeat(generation).await?;
+        if !self.workload.skips(self.name, ApiKey::Heartbeat) {
+            self.classic_heartbeat(generation).await?;
+        }
         for partition in self.partitions.clone() {
             self.commit(generation, partition).await?;
         }
@@ -224,6 +234,13 @@ impl<E: Env> Member<'_, E> {
         let Some(joined) = self.join_group(Text::from("simulation"), protocol).await? else {
             return Ok(());
         };
+
+        if self.workload.skips(self.name, ApiKey::SyncGroup) {
+            // Its heartbeats must not keep the others waiting for their assignments.
+            self.partitions.clear();
+            self.generation = Some(joined.generation_id);
+            return Ok(());
+        }
 
         let (members, partitions) = (joined.members.len() as u32, topic.leaders.len() as u32);
         let shares = joined.members.iter().zip(0..).map(|(member, at)| {

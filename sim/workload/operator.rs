@@ -93,7 +93,7 @@ pub async fn run(env: &DynEnv, workload: &Workload, name: &str) {
     let mut successes = Vec::new();
     for (number, planned) in (1..).zip(&workload.plan.operations) {
         let PlannedOperation { after_ms, operation, within_ms } = *planned;
-        clock.sleep(Duration::from_millis(after_ms)).await;
+        workload.pause(env, Duration::from_millis(after_ms)).await;
         if workload.is_healed() {
             break;
         }

@@ -13,6 +13,7 @@ use ottla::protocol::records::build::NewRecord;
 use ottla::protocol::records::compression::{Codec, Compression};
 use ottla::types::{ProducerId, TopicId};
 
+use super::calm::{News, PACE};
 use super::record::{RecordWriter, hash_new_record};
 use super::{RETRY, SeenTopics, Workload, topic_label};
 use crate::history::{HistoryEvent, Sequence};
@@ -34,7 +35,7 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, index: usize)
     let ours = &workload.plan.producers[index];
     let mut work = ProducerClient::new(env, workload, name, index);
     for burst in &ours.bursts {
-        env.clock().sleep(Duration::from_millis(burst.after_ms)).await;
+        workload.pause(env, Duration::from_millis(burst.after_ms)).await;
         if workload.is_healed() {
             break;
         }
@@ -48,6 +49,10 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, index: usize)
     }
     while !workload.is_healed() {
         env.clock().sleep(RETRY).await;
+    }
+    while workload.is_calm() {
+        work.keep_up().await;
+        env.clock().sleep(PACE).await;
     }
     work.finish().await;
 }
@@ -287,6 +292,21 @@ impl<'a, E: Env> ProducerClient<'a, E> {
                 });
             }
             Err(error) => self.workload.back_off(self.env, self.name, &error).await,
+        }
+    }
+
+    /// One record for each partition, in the calm stretch.
+    async fn keep_up(&mut self) {
+        self.producer.options().delivery_timeout_ms = DELIVERY_MS_MAX;
+        let burst = Burst { batches: vec![1; self.ours.partitions.len()], ..LAST_BURST };
+        let failed = match self.find_topic().await {
+            Some(topic) => self.send(&topic, &burst).await,
+            None => None,
+        };
+
+        // With acks=0 no batch is acknowledged.
+        if failed.is_none() || self.ours.acks == 0 {
+            self.workload.report(self.name, News::Advanced);
         }
     }
 

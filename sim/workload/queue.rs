@@ -17,6 +17,7 @@ use ottla::types::{Offset, TopicIdPartition};
 
 use self::requests::Group;
 use self::writer::Writer;
+use super::calm::{News, PACE};
 use super::{RETRY, Workload};
 use crate::history::HistoryEvent;
 use crate::invariants::queues::QueueModel;
@@ -142,7 +143,7 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str) {
     let topic = insist!(it, it.prepare());
     workload.queue().topic = Some(topic);
     for &(pause_ms, step) in &plan.steps {
-        env.clock().sleep(Duration::from_millis(pause_ms)).await;
+        workload.pause(env, Duration::from_millis(pause_ms)).await;
         if workload.is_healed() {
             break;
         }
@@ -158,6 +159,12 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str) {
     }
     // This aborts a transaction that is still open.
     insist!(it, it.writer.init(&mut it.client));
+    while workload.is_calm() {
+        match Box::pin(it.keep_up()).await {
+            Ok(()) => workload.report(name, News::Advanced),
+            Err(error) => it.back_off(&error).await,
+        }
+    }
     if !plan.workers.is_empty() {
         Box::pin(it.wait_until_drained()).await;
     }
@@ -274,6 +281,29 @@ impl<E: Env> Operator<'_, E> {
 
     fn committed_end(&self, topic: &Topic, index: u32) -> i64 {
         self.workload.queue().committed_end((topic.id, index as i32))
+    }
+
+    /// Writes a record to each partition, and waits until the group has stored that it is done with it.
+    async fn keep_up(&mut self) -> Result<(), CallError> {
+        let topic = &self.client.topic(TOPIC).await?;
+        for index in 0..self.plan.partitions {
+            self.writer.write(&mut self.client, (topic, index), 1, None).await?;
+        }
+
+        let ends = (0..self.plan.partitions).map(|index| self.committed_end(topic, index));
+        let ends: Vec<_> = ends.collect();
+        loop {
+            self.env.clock().sleep(PACE).await;
+            if !self.workload.is_calm() || self.plan.workers.is_empty() {
+                return Ok(());
+            }
+
+            let found = self.group().offsets(None).await?;
+            let is_done = |((start, _), end): (&(i64, i64), &i64)| start >= end;
+            if found.len() == ends.len() && found.iter().zip(&ends).all(is_done) {
+                return Ok(());
+            }
+        }
     }
 
     /// The members fetch only what is assigned to them, so every partition must be.

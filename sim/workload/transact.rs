@@ -13,6 +13,7 @@ use ottla::env::clock::Clock;
 use ottla::protocol::error::ErrorCode;
 
 use self::producer::{TransactionalProducer, Written};
+use super::calm::{News, PACE};
 use super::{RETRY, Workload};
 use crate::plan::Plan;
 use crate::plan::clients::{
@@ -28,6 +29,9 @@ pub mod read;
 
 /// A producer that was fenced leaves its id to the others for so long.
 const FENCED_PAUSE: Duration = Duration::from_secs(2);
+
+/// A calm stretch waits for the end of a transaction with this timeout.
+const SHORT_TIMEOUT_MS: i32 = 1000;
 
 /// Records are numbered by process, each from a multiple of this on.
 const RECORDS_MAX: u64 = 1 << 32;
@@ -125,17 +129,31 @@ impl<'a, E: Env> Transactor<'a, E> {
             self.env.clock().sleep(RETRY).await;
         }
         // What is still open has no successor, and must end by its timeout. All is well, so one more
-        // transaction must be committed.
-        self.producer.rename(&of_run(&self.workload.plan, self.name));
+        // transaction must be committed. A calm stretch does not wait for a long timeout.
+        if !(self.workload.is_calm() && self.is_successor()) {
+            self.producer.rename(&of_run(&self.workload.plan, self.name));
+        }
         loop {
             let batches = (0..PARTITIONS).map(|partition| (partition, LAST_RECORDS)).collect();
             let planned = TransactionPlan { batches, ..TransactionPlan::default() };
             let written = self.draw(&topic, &planned);
             match self.transact(&written, None, &planned).await {
+                Ok(()) if self.workload.is_calm() => {
+                    self.workload.report(self.name, News::Advanced);
+                    self.env.clock().sleep(PACE).await;
+                }
                 Ok(()) => return,
                 Err(code) => self.recover(code).await,
             }
         }
+    }
+
+    /// Whether it is the first with its transactional id, and one of them has a long timeout.
+    fn is_successor(&self) -> bool {
+        let all = self.workload.plan.transactors.iter();
+        let mut rivals = all.filter(|other| !other.copies && other.id == self.ours.id);
+        rivals.clone().any(|rival| rival.timeout_ms > SHORT_TIMEOUT_MS)
+            && rivals.next().is_some_and(|first| std::ptr::eq(first, self.ours))
     }
 
     fn draw<'t>(&mut self, topic: &'t str, planned: &TransactionPlan) -> Vec<Written<'t>> {
@@ -216,7 +234,7 @@ impl<'a, E: Env> Transactor<'a, E> {
     async fn recover(&mut self, code: ErrorCode) {
         self.workload.note(self.name, format!("gives a transaction up: {code}"));
         let pause = if self.producer.is_ready() { RETRY } else { FENCED_PAUSE };
-        self.env.clock().sleep(pause).await;
+        self.workload.pause(self.env, pause).await;
     }
 
     /// Until all faults are over at most.

@@ -84,6 +84,7 @@ impl Plan {
         plan.draw_questions(&mut stream(250, 0));
         plan.draw_bounds(&mut stream(210, 0));
         plan.draw_unnoticed_options(&mut stream(244, 0));
+        plan.draw_calm_and_damage();
         if let Some(store) = &mut plan.store {
             store.old_disks = None;
             store.restore.take_if(|_| !plan.wanted.contains(&Feature::Backup));

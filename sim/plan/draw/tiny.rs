@@ -133,6 +133,7 @@ impl Plan {
             plan.last_stop = false;
             plan.last_kill = None;
         }
+        plan.draw_calm_and_damage();
         plan
     }
 

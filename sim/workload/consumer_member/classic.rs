@@ -10,6 +10,7 @@ use ottla::client::group::assignor::{
     encode_subscription,
 };
 use ottla::env::Env;
+use ottla::protocol::api::ApiKey;
 use ottla::protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use ottla::protocol::messages::join_group_response::{JoinGroupResponse, JoinGroupResponseMember};
 use ottla::protocol::messages::sync_group_request::SyncGroupRequestAssignment;
@@ -30,6 +31,10 @@ impl<E: Env> Member<'_, E> {
         let Some(joined) = self.join_group(Text::from("consumer"), protocol).await? else {
             return Ok(());
         };
+
+        if self.workload.skips(self.name, ApiKey::SyncGroup) {
+            return Ok(());
+        }
 
         let leads = joined.leader == joined.member_id && !joined.skip_assignment;
         let partitions = BTreeMap::from([(topic.name.clone(), topic.leaders.len() as u32)]);

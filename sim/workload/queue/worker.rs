@@ -25,6 +25,7 @@ use crate::invariants::Invariant::{
 };
 use crate::invariants::queues::{ACCEPT, GAP, RENEW};
 use crate::plan::queue::{GROUP, HEARTBEAT_MS, Oddity, PlannedPoll, QueuePlan, TOPIC, WorkerPlan};
+use crate::workload::calm::News;
 use crate::workload::{RETRY, Workload};
 
 /// By partition.
@@ -88,10 +89,12 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, index: usize)
     let (mut sessions, mut polls) = (BTreeMap::new(), plan.polls.iter().cycle());
     while !workload.queue().is_drained {
         let poll = polls.next().filter(|_| !workload.is_healed()).unwrap_or(&draining);
-        env.clock().sleep(Duration::from_millis(poll.pause_ms)).await;
+        workload.pause(env, Duration::from_millis(poll.pause_ms)).await;
         // A member without its coordinator goes on fetching.
         let beaten = Box::pin(worker.heartbeat(poll)).await;
-        if let Err(error) = beaten.and(Box::pin(worker.poll_all(&mut sessions, poll)).await) {
+        let polled = beaten.and(Box::pin(worker.poll_all(&mut sessions, poll)).await);
+        workload.report(name, News::of(&polled));
+        if let Err(error) = polled {
             workload.note(name, format!("is told: {error}"));
             worker.client = self::client(env, workload, name, plan);
             env.clock().sleep(2 * RETRY).await;
@@ -113,6 +116,9 @@ impl<E: Env> Worker<'_, E> {
             return Ok(());
         }
         self.heartbeat_at = now.after(Duration::from_millis(HEARTBEAT_MS));
+        if self.member_epoch > 0 && self.workload.skips(self.name, ApiKey::ShareGroupHeartbeat) {
+            return Ok(());
+        }
         if self.workload.is_healed() {
             // A broker that is cut off answers without an error.
             self.client = client(self.env, self.workload, self.name, self.plan);
@@ -219,7 +225,7 @@ impl<E: Env> Worker<'_, E> {
                 partitions: partitions.collect(),
             }],
         };
-        let response = session.client.call(session.leader, &request).await?;
+        let response = self.workload.call(&mut session.client, session.leader, &request).await?;
         check_error_code(response.error_code)?;
         let results = response.responses.iter().flat_map(|it| &it.partitions);
         self.on_results(
@@ -266,7 +272,7 @@ impl<E: Env> Worker<'_, E> {
             forgotten_topics_data: vec![fetch::ForgottenTopic { topic_id, partitions: forgotten }],
         };
         session.partitions = wanted;
-        let response = session.client.call(session.leader, &request).await?;
+        let response = self.workload.call(&mut session.client, session.leader, &request).await?;
         check_error_code(response.error_code)?;
         let all = Vec::from_iter(response.responses.into_iter().flat_map(|it| it.partitions));
         self.on_results(

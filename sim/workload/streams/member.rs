@@ -6,7 +6,6 @@ use std::time::Duration;
 use ottla::client::{CallError, Client, ClientOptions, check_error_code};
 use ottla::coordinator::group::streams::task::{Role, Task, TaskSet, by_role, task_set};
 use ottla::env::Env;
-use ottla::env::clock::Clock;
 use ottla::protocol::api::ApiKey;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::offset_commit_request::{
@@ -31,6 +30,7 @@ use crate::invariants::fatal_errors::Instance;
 use crate::invariants::streams::Exchange;
 use crate::plan::streams::{HEARTBEAT_MS, StreamsMemberPlan, StreamsTurn};
 use crate::workload::Workload;
+use crate::workload::calm::News;
 
 /// Longer than any run: a member is fenced for its silence alone.
 const REBALANCE_MS: i32 = 3_600_000;
@@ -70,11 +70,12 @@ pub async fn run<E: Env>(
             Some((_, turn)) => member.take_turn(*turn).await,
             None => member.step().await,
         };
+        workload.report(name, News::of(&result));
         if let Err(error) = result {
             workload.note(name, format!("is told: {error}"));
             (member.coordinator, member.life.beats) = (None, 0);
         }
-        env.clock().sleep(Duration::from_millis(plan.pause_ms)).await;
+        workload.pause(env, Duration::from_millis(plan.pause_ms)).await;
     }
 }
 
@@ -129,13 +130,16 @@ impl<E: Env> Member<'_, E> {
             self.coordinator = Some(self.client.coordinator(&self.model.group).await?);
         }
         let asked = self.workload.now();
-        let response = self.client.call(self.coordinator, request).await;
+        let response = self.workload.call(&mut self.client, self.coordinator, request).await;
         self.standing = self.workload.coordinator_standing(self.name, &self.model.group, asked);
         response
     }
 
     async fn step(&mut self) -> Result<(), CallError> {
-        self.beat(false).await?;
+        if self.life.epoch == JOIN || !self.workload.skips(self.name, ApiKey::StreamsGroupHeartbeat)
+        {
+            self.beat(false).await?;
+        }
         if self.life.owes_description {
             let request = StreamsGroupTopologyDescriptionUpdateRequest {
                 group_id: self.model.group.clone(),
@@ -367,7 +371,7 @@ impl<E: Env> Member<'_, E> {
         self.workload.note(self.name, format!("{turn:?}"));
         match turn {
             StreamsTurn::Silence { ms } => {
-                self.client.env().clock().sleep(Duration::from_millis(ms)).await
+                self.workload.pause(self.client.env(), Duration::from_millis(ms)).await
             }
             StreamsTurn::Restart => self.forget(),
             StreamsTurn::Leave { process } => {

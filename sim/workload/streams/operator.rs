@@ -69,7 +69,7 @@ impl<E: Env> Operator<'_, E> {
     async fn look(&mut self, in_full: bool) -> Result<Option<&'static str>, CallError> {
         let group = self.describe(in_full).await?;
         self.workload.check_streams(check_description(&group, &self.model.tasks));
-        if !self.has_topics().await? || !self.workload.is_healed() || !in_full {
+        if !self.has_topics().await? || !self.workload.is_load_over() || !in_full {
             return Ok(Some("the topics, and the end of the faults"));
         }
         if let Some(what) = self.difference(&group) {

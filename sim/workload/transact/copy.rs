@@ -21,6 +21,7 @@ use super::producer::{Recipient, TransactionalProducer, Written};
 use super::read::{TopicReader, Visibility};
 use super::{PARTITIONS, Transactor, copies, group, originals};
 use crate::plan::clients::TransactionPlan;
+use crate::workload::calm::News;
 use crate::workload::{RETRY, Role, Workload};
 
 /// Offsets that are committed with a transaction.
@@ -87,6 +88,7 @@ pub async fn run<E: Env>(transactor: &mut Transactor<'_, E>, index: usize) {
             Ok(Copied::Some) => {
                 let offsets = reader.positions().values().sum();
                 transactor.workload.copied_offsets.store(offsets, Ordering::Relaxed);
+                transactor.workload.report(transactor.name, News::Advanced);
                 true
             }
             Ok(Copied::Nothing) if is_at_end(transactor, &reader).await => return,

@@ -80,6 +80,8 @@ pub struct TransactionalProducer<'a, E: Env> {
     begun_at: Option<Duration>,
     /// A real client would not have survived an error since the last `init`.
     is_dead: bool,
+    /// It has asked for the end of a transaction since the last `init`.
+    has_ended: bool,
     producer_id: i64,
     epoch: i16,
     sequences: BTreeMap<(String, u32), i32>,
@@ -136,6 +138,7 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
             may_be_fenced: true,
             begun_at: None,
             is_dead: false,
+            has_ended: false,
             producer_id: -1,
             epoch: -1,
             sequences: BTreeMap::new(),
@@ -189,6 +192,7 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
     pub async fn init(&mut self) -> Result<(), ErrorCode> {
         self.forget_producer();
         (self.begun_at, self.is_dead) = (None, false);
+        self.has_ended = false;
         let request = InitProducerIdRequest {
             transactional_id: Some(self.id.clone()),
             transaction_timeout_ms: self.timeout_ms,
@@ -217,7 +221,7 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
     ) -> Result<(), ErrorCode> {
         let Written { topic, partition, records, copied } = written;
         self.begun_at.get_or_insert(self.now());
-        if self.version < EPOCHS_RAISED_SINCE {
+        if self.version < EPOCHS_RAISED_SINCE && !self.skips(ApiKey::AddPartitionsToTxn) {
             self.add_partition(topic, *partition).await?;
         }
         self.record(HistoryEvent::Write {
@@ -314,6 +318,14 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
         let _ = self.ask(Recipient::TransactionCoordinator, &end, 1, |_| 0).await;
     }
 
+    /// Only in the first transaction of an epoch. Later, a partition that still waits for a marker
+    /// takes the batch for one of the transaction before (KAFKA-17754).
+    fn skips(&mut self, api: ApiKey) -> bool {
+        let skips = !self.has_ended && self.workload.skips(self.name, api);
+        self.is_dead |= skips;
+        skips
+    }
+
     async fn add_partition(&mut self, topic: &str, partition: u32) -> Result<(), ErrorCode> {
         let request = AddPartitionsToTxnRequest {
             v3_and_below_transactional_id: self.id.clone(),
@@ -342,7 +354,7 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
         offsets: &BTreeMap<u32, i64>,
     ) -> Result<(), ErrorCode> {
         self.begun_at.get_or_insert(self.now());
-        if self.version < EPOCHS_RAISED_SINCE {
+        if self.version < EPOCHS_RAISED_SINCE && !self.skips(ApiKey::AddOffsetsToTxn) {
             let request = AddOffsetsToTxnRequest {
                 transactional_id: self.id.clone(),
                 producer_id: self.producer_id,
@@ -391,6 +403,7 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
     pub async fn end(&mut self, commits: bool, attempts_max: u32) -> Result<(), ErrorCode> {
         let (transaction, was_in_doubt) = (self.transaction, self.in_doubt);
         self.transaction += 1;
+        self.has_ended = true;
         self.record(HistoryEvent::End { transaction, commits });
         let request = EndTxnRequest {
             transactional_id: self.id.clone(),
@@ -456,7 +469,7 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
     ) -> Result<R::Response, ErrorCode> {
         for _ in 0..attempts_max {
             let (node, answered) = match self.find(to).await {
-                Ok(node) => (node, self.client.call(Some(node), request).await),
+                Ok(node) => (node, self.workload.call(&mut self.client, Some(node), request).await),
                 Err(error) => {
                     self.pause(&error).await;
                     continue;

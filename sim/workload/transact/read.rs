@@ -12,14 +12,15 @@ use ottla::client::{CallError, Client, Topic};
 use ottla::env::Env;
 use ottla::env::clock::Clock;
 use ottla::protocol::records::batch::Batch;
-use ottla::types::Offset;
 use ottla::types::cold::ColdCollect;
+use ottla::types::{Offset, TopicIdPartition};
 
 use super::balances::BalanceReader;
 use super::producer::TransactionalProducer;
 use super::{PARTITIONS, copies, copy, group, originals};
 use crate::history::HistoryEvent;
 use crate::invariants::Invariant;
+use crate::workload::calm::ReadingGoal;
 use crate::workload::{RETRY, Workload};
 
 /// No client waits: the readers ask one partition after the other.
@@ -158,13 +159,15 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, visibility: V
     workload.wait_for_topics(env).await;
     let mut client = workload.client(env, name);
     let topics = [originals(&workload.plan), copies(&workload.plan)];
-    while !workload.is_healed() {
+    let mut goal = ReadingGoal::default();
+    while !workload.is_load_over() {
         let mut readers = topics.each_ref().map(|topic| TopicReader::new(workload, name, topic));
         let mut balances = BalanceReader::default();
-        for _ in 0..ROUNDS_MAX {
-            if workload.is_healed() {
+        for round in 0.. {
+            if workload.is_load_over() || (round >= ROUNDS_MAX && !workload.is_calm()) {
                 break;
             }
+            let before = positions(workload, &readers);
             for reader in &mut readers {
                 if let Err(error) = reader.read(&mut client, visibility).await {
                     workload.note(name, format!("is told: {error}"));
@@ -177,9 +180,25 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, visibility: V
                     Err(error) => workload.note(name, format!("is told: {error}")),
                 }
             }
-            env.clock().sleep(PAUSE).await;
+
+            // A reader of committed records reaches its goal only if the last stable offsets move on.
+            let after = positions(workload, &readers);
+            let is_behind = workload.is_calm() && !goal.on_read(workload, name, &after);
+            if !is_behind || after == before {
+                workload.pause(env, PAUSE).await;
+            }
         }
     }
+}
+
+fn positions(workload: &Workload, readers: &[TopicReader<'_>]) -> Vec<(TopicIdPartition, Offset)> {
+    let image = workload.harness.committed_image();
+    let mut positions = Vec::new();
+    for reader in readers {
+        let Some(topic) = image.topic(reader.topic) else { continue };
+        positions.extend(reader.next.iter().map(|(index, at)| ((topic.id, *index as i32), *at)));
+    }
+    positions
 }
 
 /// Everything once more, when nobody writes any more.
