@@ -1,9 +1,10 @@
-//! Random walks of one real log with the flusher and the journal of its directory.
+//! Random walks of three real logs with the flusher and the journal of their directory.
 //!
 //! Each life ends with a kill or a power loss, and some meet a failed sync. Between two lives the
 //! journal may be damaged, and some lives are those of a program that knows no journal, as in a
-//! directory that was never locked. After each start the log must equal a list of its batches,
-//! unless that start has reported a loss.
+//! directory that was never locked. After each start each log must equal a list of its batches,
+//! unless that start has reported a loss. Two logs are partitions of one topic, and the topic of
+//! the third one is deleted and created again.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -28,6 +29,7 @@ use super::walk::Walks;
 mod owner;
 
 const DIRECTORY: &str = "/data";
+const LOGS: [&str; 3] = ["orders-0", "orders-1", "refunds-0"];
 
 /// On so small a disk, a file of the journal is recycled after 13 flushes, and after each void.
 const SMALL_DISK_BYTES: u64 = 4 << 20;
@@ -46,18 +48,29 @@ const IS_FOREIGN: f64 = 0.1;
 /// All that outlives a process, beside the disk.
 #[derive(Default)]
 struct Memory {
+    logs: [KnownLog; LOGS.len()],
+    /// The running process knows no journal.
+    is_foreign: bool,
+    is_damaged: bool,
+    /// Damage or a foreign program may have left batches in the journal that fit no log.
+    may_have_strays: bool,
+    violation: Option<String>,
+    steps: Vec<String>,
+    counts: BTreeMap<&'static str, usize>,
+}
+
+#[derive(Default)]
+struct KnownLog {
     /// The batches that the log may have, each with one record.
     batches: Vec<Bytes>,
     /// The log must have so many of them.
     durable: usize,
-    /// The journal may bring back batches that a foreign program has not seen, or whose void is lost.
+    /// The journal may bring back batches that a foreign program missed, or whose void is lost.
     may_grow: bool,
-    /// The running process knows no journal.
-    is_foreign: bool,
-    is_damaged: bool,
-    violation: Option<String>,
-    steps: Vec<String>,
-    counts: BTreeMap<&'static str, usize>,
+    /// How often its topic was deleted.
+    deletions: u8,
+    /// The files of the deleted topic may still exist.
+    is_deleting: bool,
 }
 
 #[derive(Clone, Default)]
@@ -71,24 +84,27 @@ impl Shared {
 
 impl Memory {
     fn note(&mut self, what: &'static str) {
-        self.steps.push(format!("{what}, with {} of {} durable", self.durable, self.batches.len()));
+        let logs = self.logs.iter().map(|log| format!("{} of {}", log.durable, log.batches.len()));
+        self.steps.push(format!("{what}, with {} durable", Vec::from_iter(logs).join(", ")));
         *self.counts.entry(what).or_default() += 1;
     }
 
-    /// A start has found these batches.
-    fn on_opened(&mut self, found: Vec<Bytes>) {
-        let equal = found.iter().zip(&self.batches).take_while(|(found, known)| found == known);
+    /// A start has found these batches in the log at `place`.
+    fn on_opened(&mut self, place: usize, found: Vec<Bytes>) {
+        let log = &mut self.logs[place];
+        let name = LOGS[place];
+        let equal = found.iter().zip(&log.batches).take_while(|(found, known)| found == known);
         let equal = equal.count();
 
-        if !self.is_foreign && equal < self.durable {
-            self.violation = Some(format!("the durable batch at {equal} is lost or changed"));
-        } else if !self.may_grow && equal < found.len() {
-            self.violation = Some(format!("the batch at {equal} has come back"));
+        if !self.is_foreign && equal < log.durable {
+            self.violation = Some(format!("{name}: the durable batch {equal} is lost or changed"));
+        } else if !log.may_grow && equal < found.len() {
+            self.violation = Some(format!("{name}: the batch {equal} has come back"));
         }
 
-        self.durable = found.len();
-        self.batches = found;
-        self.may_grow = self.is_foreign;
+        log.durable = found.len();
+        log.batches = found;
+        log.may_grow = self.is_foreign;
         self.is_damaged &= self.is_foreign;
         self.note(if self.is_foreign { "foreign starts" } else { "starts" });
     }
@@ -129,16 +145,27 @@ async fn walk(world: World, seed: u64, shared: Shared) -> Result<(), String> {
             on_error(error, &disk, memory, prng)?;
         }
 
+        memory.may_have_strays |= memory.is_foreign;
+        if !memory.may_have_strays && has_stray(&disk) {
+            return Err("a replay has found batches that fit no log".to_owned());
+        }
+
         let how = draw_kill(prng);
         world.kill(node, how);
         memory.steps.push(format!("kill: {how:?}"));
 
         if prng.happens(DAMAGES_JOURNAL) && damage_journal(&disk, prng).is_some() {
             memory.is_damaged = true;
+            memory.may_have_strays = true;
             memory.note("damaged journals");
         }
     }
     Ok(())
+}
+
+fn has_stray(disk: &NodeDisk) -> bool {
+    let files = disk.with_volume(|volume| files_below(volume, Path::new(DIRECTORY)));
+    files.iter().any(|path| path.to_string_lossy().contains("-stray"))
 }
 
 /// An error needs a cause. After a refusal the operator accepts the loss.
@@ -150,8 +177,10 @@ fn on_error(
 ) -> Result<(), String> {
     if memory.is_damaged && error.contains(MARKER) {
         disk.damage(&Path::new(DIRECTORY).join(MARKER), FileDamage::Missing, prng);
-        memory.durable = 0;
-        memory.may_grow = true;
+        for log in &mut memory.logs {
+            log.durable = 0;
+            log.may_grow = true;
+        }
         memory.note("refusals");
     } else if disk.reasons().is_empty() {
         return Err(error.to_owned());

@@ -1,6 +1,8 @@
-//! One life of the process that owns the log: it replays the journal, and takes random steps.
+//! One life of the process that owns the logs: it replays the journal, and each log takes random
+//! steps beside the others.
 
 use std::error::Error;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -16,6 +18,7 @@ use ottla::env::disk::Disk;
 use ottla::env::erased::DynEnv;
 use ottla::env::erased::disk::DynFile;
 use ottla::log::flush_batch::FlushBatch;
+use ottla::log::parallel::try_each;
 use ottla::log::producer_state::AppendOrigin;
 use ottla::log::recovery::KnownState;
 use ottla::log::small_appends::Unflushed;
@@ -26,9 +29,10 @@ use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 use ottla::types::{LeaderEpoch, NodeId, Offset, TopicId, TopicIdPartition};
 use ottla_sim_world::prng::{Prng, Subsystem};
 
-use super::{DIRECTORY, Shared};
+use super::{DIRECTORY, KnownLog, LOGS, Shared};
 
-const TOPIC: TopicId = TopicId([7; 16]);
+/// The place of the log whose topic has no other partition.
+const DELETED_LOG: usize = 2;
 const SEGMENT_BYTES: u32 = 100_000;
 /// A log syncs so large a value in place.
 const LARGE_VALUE_BYTES: usize = 70_000;
@@ -37,6 +41,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 type Outcome<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
 
 struct OwnedLog {
+    /// Its place in `LOGS`.
+    place: usize,
+    id: TopicIdPartition,
     env: DynEnv,
     log: Mutex<Log<DynEnv>>,
     flags: FlushFlags,
@@ -50,7 +57,6 @@ pub async fn run(env: DynEnv, shared: Shared) -> Result<(), String> {
 }
 
 async fn live(env: DynEnv, shared: Shared) -> Outcome {
-    let prng = &mut Prng::stream(env.random_u64(), Subsystem::Workload, 0, 0);
     let is_foreign = shared.lock().is_foreign;
     let directory = open_directory(&env).await?;
     if !is_foreign {
@@ -58,31 +64,39 @@ async fn live(env: DynEnv, shared: Shared) -> Outcome {
     }
     directory.files.take_clean_shutdown().await?;
 
-    let config = Arc::new(LogConfig { segment_bytes: SEGMENT_BYTES, ..LogConfig::default() });
-    let dir = directory.files.path().join("orders-0");
-    let opening = Log::recover_boxed(env.clone(), &dir, TOPIC, config, KnownState::default(), 0);
-    let mut log = opening.await?.log;
-    log.use_journal(!is_foreign);
+    let places = Vec::from_iter(0..LOGS.len());
+    let logs = try_each(&places, |place| OwnedLog::open(&env, &directory, *place, &shared)).await?;
+    let is_stopping = AtomicBool::new(false);
+    try_each(&logs, |log| take_steps(log.clone(), &directory, &is_stopping)).await?;
 
-    let found = read_segments(&log).await?;
-    shared.lock().on_opened(found);
+    directory.flusher.close().await?;
+    shared.lock().note("stops");
+    Ok(())
+}
 
-    let flusher = directory.flusher.clone();
-    let flags = FlushFlags::default();
-    let owned =
-        Arc::new(OwnedLog { env, log: Mutex::new(log), flags, flusher, shared, is_foreign });
-    loop {
+async fn take_steps(
+    mut owned: Arc<OwnedLog>,
+    directory: &LogDirectory,
+    is_stopping: &AtomicBool,
+) -> Outcome {
+    let prng = &mut Prng::stream(owned.env.random_u64(), Subsystem::Workload, 0, 0);
+    // The entries of a slow log stay in the journal while the others fill it.
+    let pause = POLL_INTERVAL * *prng.pick(&[1, 4, 30]);
+    let may_be_deleted = owned.place == DELETED_LOG && !owned.is_foreign;
+
+    while !is_stopping.load(Ordering::Relaxed) {
         match prng.index(200) {
-            0 => break,
+            0 => is_stopping.store(true, Ordering::Relaxed),
             1 => owned.append(LARGE_VALUE_BYTES, prng)?,
-            2..10 => owned.truncate(prng).await?,
-            10..110 => owned.append(*prng.pick(&[20, 20, 700, 1500]), prng)?,
-            _ => owned.env.clock().sleep(POLL_INTERVAL).await,
+            2..8 => owned.truncate(prng).await?,
+            8..11 if may_be_deleted => {
+                owned.delete().await?;
+                owned = OwnedLog::open(&owned.env, directory, owned.place, &owned.shared).await?;
+            }
+            11..110 => owned.append(*prng.pick(&[20, 20, 700, 1500]), prng)?,
+            _ => owned.env.clock().sleep(pause).await,
         }
     }
-
-    owned.flusher.close().await?;
-    owned.shared.lock().note("stops");
     Ok(())
 }
 
@@ -112,6 +126,50 @@ async fn read_segments(log: &Log<DynEnv>) -> Outcome<Vec<Bytes>> {
 }
 
 impl OwnedLog {
+    async fn open(
+        env: &DynEnv,
+        directory: &LogDirectory,
+        place: usize,
+        shared: &Shared,
+    ) -> Outcome<Arc<Self>> {
+        let dir = directory.files.path().join(LOGS[place]);
+        if shared.lock().logs[place].is_deleting {
+            if env.disk().exists(&dir)? {
+                env.disk().remove_dir_all(&dir)?;
+            }
+            env.disk().sync_dir(directory.files.path()).await?;
+            shared.lock().logs[place].is_deleting = false;
+        }
+
+        let id = match place {
+            DELETED_LOG => (TopicId([8 + shared.lock().logs[place].deletions; 16]), 0),
+            _ => (TopicId([7; 16]), place as i32),
+        };
+        let config = Arc::new(LogConfig { segment_bytes: SEGMENT_BYTES, ..LogConfig::default() });
+        let opening = Log::recover_boxed(env.clone(), &dir, id.0, config, KnownState::default(), 0);
+        let mut log = opening.await?.log;
+        let is_foreign = shared.lock().is_foreign;
+        log.use_journal(!is_foreign);
+
+        let found = read_segments(&log).await?;
+        shared.lock().on_opened(place, found);
+
+        Ok(Arc::new(OwnedLog {
+            place,
+            id,
+            env: env.clone(),
+            log: Mutex::new(log),
+            flags: FlushFlags::default(),
+            flusher: directory.flusher.clone(),
+            shared: shared.clone(),
+            is_foreign,
+        }))
+    }
+
+    fn change_known(&self, change: impl FnOnce(&mut KnownLog)) {
+        change(&mut self.shared.lock().logs[self.place]);
+    }
+
     fn log(&self) -> MutexGuard<'_, Log<DynEnv>> {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -123,7 +181,7 @@ impl OwnedLog {
         builder.push(NewRecord { value: Some(value.into()), ..NewRecord::default() });
 
         let batch = builder.build_batch().at_offset(self.log().end(), LeaderEpoch(0));
-        self.shared.lock().batches.push(batch.to_bytes());
+        self.change_known(|known| known.batches.push(batch.to_bytes()));
         self.log().append_as_leader(&batch, LeaderEpoch(0), AppendOrigin::Client, 0)?;
         Ok(self.flusher.request_flush(self)?)
     }
@@ -132,19 +190,38 @@ impl OwnedLog {
         self.flush().await?;
         let end = Offset(self.log().end().0 - prng.index(30) as i64);
         let Some(truncation) = self.log().begin_truncate(end)? else { return Ok(()) };
-        if !self.is_foreign {
-            let logs: [Arc<dyn Flushable>; 1] = [self.clone()];
-            self.flusher.leave_journal(&logs).await?;
-        }
+        self.leave_journal().await?;
 
         let cut = truncation.resolve().await?;
-        self.shared.lock().durable = end.0 as usize;
+        self.change_known(|known| known.durable = end.0 as usize);
         self.log().truncate(cut, 0)?;
         self.flush().await?;
 
         // Until that flush a crash could bring the truncated batches back.
-        self.shared.lock().batches.truncate(end.0 as usize);
+        self.change_known(|known| known.batches.truncate(end.0 as usize));
         self.shared.lock().note("truncations");
+        Ok(())
+    }
+
+    /// The next `open` removes the files, and begins the log of another topic with this name.
+    async fn delete(self: &Arc<Self>) -> Outcome {
+        self.flush().await?;
+        self.leave_journal().await?;
+        self.log().abandon();
+
+        self.change_known(|known| {
+            let deletions = known.deletions + 1;
+            *known = KnownLog { deletions, is_deleting: true, ..KnownLog::default() };
+        });
+        self.shared.lock().note("deletions");
+        Ok(())
+    }
+
+    async fn leave_journal(self: &Arc<Self>) -> Outcome {
+        if !self.is_foreign {
+            let logs: [Arc<dyn Flushable>; 1] = [self.clone()];
+            self.flusher.leave_journal(&logs).await?;
+        }
         Ok(())
     }
 
@@ -165,7 +242,7 @@ impl Flushable for OwnedLog {
     }
 
     fn journal_id(&self) -> Option<TopicIdPartition> {
-        (!self.is_foreign).then_some((TOPIC, 0))
+        (!self.is_foreign).then_some(self.id)
     }
 
     fn begin_small_flush(&self) -> Unflushed<DynFile> {
@@ -185,7 +262,8 @@ impl Flushable for OwnedLog {
     }
 
     fn on_flushed(self: Arc<Self>, end: Offset) {
-        self.shared.lock().durable = self.log().on_flushed(end).0 as usize;
+        let durable_end = self.log().on_flushed(end);
+        self.change_known(|known| known.durable = durable_end.0 as usize);
     }
 
     /// The next request fails, and ends this life.
