@@ -7,13 +7,16 @@
 //! `cargo sim explore --log --walks 1000` runs one real `Log` on the simulated disk, without a
 //! network. A walk appends, flushes, writes checkpoints, truncates, deletes, compacts and stops,
 //! through 30 lives that each end with a kill or a power loss at a random moment. Some lives leave
-//! a producer snapshot within a segment corrupt or missing, or all indexes removed. After each step
-//! the offsets, leader epochs and producers are compared with a list of all batches. Some steps
-//! also read the records back, with both isolation levels and by time. A violation is printed with
-//! its last 60 steps.
+//! a producer snapshot within a segment corrupt or missing, or all indexes removed. Time leaps,
+//! producers expire and raise their epochs, and offsets and sequences start near their limits.
 //!
-//! These walks are among the usual ones. Their disk never fails, they never empty a log to begin at
-//! another offset, and the checkpoint files of the log directory are not real.
+//! After each step, and so after each recovery, the offsets, the leader epochs and all that is
+//! known of each producer are compared with a list of all batches. Retention must delete exactly
+//! what is due. Some steps also read the records back, with both isolation levels and by time. A
+//! violation is printed with its last 60 steps.
+//!
+//! These walks are among the usual ones. Their disk never fails, they never empty a log that has
+//! records, and the checkpoint files of the log directory are not real.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -161,7 +164,7 @@ mod tests {
         let walks = walk_all(1..11);
 
         assert!(walks.violation.is_none(), "{:?}", walks.violation);
-        for step in ["recoveries", "truncations", "deletions", "swaps", "clean stops"] {
+        for step in ["recoveries", "truncations", "deletions", "swaps", "clean stops", "expiries"] {
             assert!(walks.counts_max.contains_key(step), "no {step}");
         }
     }

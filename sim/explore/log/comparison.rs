@@ -7,8 +7,9 @@ use std::ops::Range;
 use bytes::Bytes;
 use ottla::env::disk::File;
 use ottla::env::erased::DynEnv;
-use ottla::log::Log;
+use ottla::log::producer_state::{AppendOrigin, BATCHES_RETAINED, BatchMetadata, ProducerCheck};
 use ottla::log::read::ReadRequest;
+use ottla::log::{Log, txn_index};
 use ottla::protocol::records::batch::Batch;
 use ottla::types::{Offset, ProducerId};
 use ottla_sim_world::prng::Prng;
@@ -22,7 +23,7 @@ enum Isolation {
     Uncommitted,
 }
 
-fn expect_equal<T: Debug + PartialEq>(what: &str, found: T, expected: T) -> Outcome {
+pub fn expect_equal<T: Debug + PartialEq>(what: &str, found: T, expected: T) -> Outcome {
     if found == expected {
         return Ok(());
     }
@@ -33,24 +34,76 @@ fn expect_equal<T: Debug + PartialEq>(what: &str, found: T, expected: T) -> Outc
 pub fn compare_state(log: &Log<DynEnv>, list: &List) -> Outcome {
     expect_equal("the offsets", log.start()..log.end(), list.start..list.end())?;
 
-    for batch in list.batches_from(list.start) {
-        let epoch = log.epochs().epoch_for_offset(batch.last_offset());
-        expect_equal("the leader epoch of a batch", epoch, Some(batch.leader_epoch()))?;
+    let batches = list.batches_from(list.start);
+    for of_epoch in batches.chunk_by(|one, next| one.leader_epoch() == next.leader_epoch()) {
+        let epoch = of_epoch[0].leader_epoch();
+        let first = log.epochs().epoch_for_offset(of_epoch[0].base_offset().max(list.start));
+        expect_equal("the leader epoch of a batch", first, Some(epoch))?;
+
+        let end = log.end_offset_for(epoch).map(|found| (found.epoch, found.end));
+        let expected = of_epoch.last().map(|last| (epoch, last.next_offset()));
+        expect_equal("the end of a leader epoch", end, expected)?;
+    }
+    if let Some(last) = batches.last() {
+        expect_equal("the latest leader epoch", log.latest_epoch(), Some(last.leader_epoch()))?;
     }
 
     let open = list.open_transactions(list.end());
     for producer in PRODUCERS.map(ProducerId) {
-        let state = log.producers().get(producer);
+        let first =
+            log.producers().get(producer).and_then(|state| state.current_txn_first_offset());
+        expect_equal("the start of an open transaction", first, open.get(&producer).copied())?;
+        compare_producer(log, list, producer)?;
+    }
 
-        let last = state.and_then(|state| state.last()).map(|batch| batch.last_offset);
-        let expected = list.last_data_of(producer).map(|batch| batch.last_offset());
-        expect_equal("the last offset of a producer", last, expected)?;
-
-        let first = state.and_then(|state| state.current_txn_first_offset());
-        let expected = open.get(&producer).copied();
-        expect_equal("the start of an open transaction", first, expected)?;
+    // No snapshot has the transactions whose markers are not committed yet.
+    if list.high_watermark >= list.restored_end {
+        let found = log.last_stable_offset(list.high_watermark);
+        expect_equal("the last stable offset", found, list.stable_end().max(list.start))?;
     }
     Ok(())
+}
+
+fn compare_producer(log: &Log<DynEnv>, list: &List, producer: ProducerId) -> Outcome {
+    let expired_end = list.expired_ends.get(&producer).copied().unwrap_or_default();
+    let must_be_known = |batch: &&Batch| batch.base_offset() >= expired_end;
+    let last = list.batches_of(producer).next();
+    let Some(state) = log.producers().get(producer) else {
+        let last = last.filter(must_be_known).map(|batch| batch.base_offset());
+        return expect_equal("the last batch of a producer", None, last);
+    };
+
+    let expected = last.map(|batch| (batch.producer_epoch(), batch.max_timestamp_ms()));
+    let found = Some((state.epoch(), state.timestamp_ms()));
+    expect_equal("the epoch and the time of a producer", found, expected)?;
+
+    let marker = list.batches_of(producer).find(|batch| batch.is_control());
+    if let Some(marker) = marker.filter(must_be_known).and_then(txn_index::marker) {
+        expect_equal("a coordinator epoch", state.coordinator_epoch(), marker.coordinator_epoch)?;
+    }
+
+    let mut known = state.batches().iter().rev().copied();
+    for batch in list.data_of(producer).take(BATCHES_RETAINED) {
+        let found = known.next();
+        if found.is_none() && !must_be_known(&batch) {
+            break;
+        }
+
+        // A snapshot has one time for a producer and its last batch, which may be that of a marker.
+        let restored_ms =
+            found.filter(|_| batch.is_transactional()).map(|found| found.timestamp_ms);
+        let expected = BatchMetadata {
+            last_sequence: batch.last_sequence(),
+            last_offset: batch.last_offset(),
+            offset_delta: batch.offset_count() as i32 - 1,
+            timestamp_ms: restored_ms.unwrap_or(batch.max_timestamp_ms()),
+        };
+        expect_equal("a batch of a producer", found, Some(expected))?;
+
+        let retry = log.producers().check(batch, AppendOrigin::Client);
+        expect_equal("the answer to a retry", retry, Ok(ProducerCheck::Duplicate(expected)))?;
+    }
+    expect_equal("a batch of a producer", known.next(), None)
 }
 
 /// Compares what the log reads from its files.

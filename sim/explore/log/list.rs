@@ -5,13 +5,17 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use ottla::log::txn_index;
+use ottla::log::{LogConfig, txn_index};
 use ottla::protocol::records::batch::Batch;
 use ottla::types::{Offset, ProducerId};
+
+use super::owner::PRODUCERS;
 
 #[derive(Clone, Default)]
 pub struct List {
     pub batches: Vec<Batch>,
+    /// The offset of the first batch.
+    pub base: Offset,
     /// The log has claimed that the records below survive a power loss.
     pub durable_end: Offset,
     /// Nothing below is truncated, and nothing above is deleted or compacted.
@@ -21,6 +25,10 @@ pub struct List {
     pub next_start: Offset,
     /// A compaction may have removed records below.
     pub cleaned_end: Offset,
+    /// The end of the log when it last read its producers from its files.
+    pub restored_end: Offset,
+    /// The log may have forgotten the batches of an expired producer below this offset.
+    pub expired_ends: BTreeMap<ProducerId, Offset>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -46,8 +54,12 @@ impl Record {
 }
 
 impl List {
+    pub fn starting_at(base: Offset) -> List {
+        List { base, start: base, durable_end: base, high_watermark: base, ..List::default() }
+    }
+
     pub fn end(&self) -> Offset {
-        self.batches.last().map_or(Offset(0), |batch| batch.next_offset())
+        self.batches.last().map_or(self.base, |batch| batch.next_offset())
     }
 
     /// The offsets in `range` at which a batch ends.
@@ -63,6 +75,8 @@ impl List {
 
     pub fn truncate(&mut self, end: Offset) {
         self.batches.retain(|batch| batch.next_offset() <= end);
+        self.restored_end = end;
+        self.expired_ends.values_mut().for_each(|expired_end| *expired_end = end.min(*expired_end));
     }
 
     /// Takes over what a crash may have left either way.
@@ -87,8 +101,58 @@ impl List {
         Ok(())
     }
 
-    pub fn last_data_of(&self, producer: ProducerId) -> Option<&Batch> {
-        self.batches.iter().rfind(|batch| is_data_of(batch, producer))
+    /// The batches and markers of a producer, the newest first.
+    pub fn batches_of(&self, producer: ProducerId) -> impl Iterator<Item = &Batch> {
+        self.batches.iter().rev().filter(move |batch| batch.producer_id() == Some(producer))
+    }
+
+    /// The batches of data in the producer's latest epoch, the newest first.
+    pub fn data_of(&self, producer: ProducerId) -> impl Iterator<Item = &Batch> {
+        let epoch = self.batches_of(producer).next().map(|batch| batch.producer_epoch());
+        let latest = self.batches_of(producer);
+        let latest = latest.take_while(move |batch| Some(batch.producer_epoch()) == epoch);
+        latest.filter(|batch| !batch.is_control())
+    }
+
+    /// Notes and returns the producers that have no open transaction, and no batch after `idle_ms`.
+    pub fn expire_producers(&mut self, idle_ms: i64) -> Vec<ProducerId> {
+        let end = self.end();
+        let is_idle = |producer: &ProducerId| {
+            self.batches_of(*producer).next().is_some_and(|last| {
+                let is_open = last.is_transactional() && !last.is_control();
+                !is_open && last.max_timestamp_ms() <= idle_ms
+            })
+        };
+
+        let expired = Vec::from_iter(PRODUCERS.map(ProducerId).filter(is_idle));
+        self.expired_ends.extend(expired.iter().map(|producer| (*producer, end)));
+        expired
+    }
+
+    /// Where a log that was never compacted begins after retention. `bounds` has the base of each
+    /// segment, and then the end of the log.
+    pub fn retained_base(&self, bounds: &[Offset], config: &LogConfig, now_ms: i64) -> Offset {
+        let bytes_from = |from: Offset| -> u64 {
+            self.batches_from(from).iter().map(|batch| u64::from(batch.size_bytes())).sum()
+        };
+        let is_old = |batch: &Batch| {
+            config.retention_ms.is_some_and(|ms| now_ms - batch.max_timestamp_ms() > ms as i64)
+        };
+        let is_expired = |segment: &&[Offset]| {
+            let batches = self.batches_from(segment[0]).iter();
+            batches.take_while(|batch| batch.base_offset() < segment[1]).all(is_old)
+        };
+        let is_excess = |segment: &&[Offset]| {
+            config.retention_bytes.is_some_and(|bytes| bytes_from(segment[1]) >= bytes)
+        };
+        let active_base = bounds[bounds.len() - 2];
+        let is_deleted = |segment: &&[Offset]| segment[1] <= self.start && segment[0] < active_base;
+
+        let committed = bounds.windows(2).take_while(|segment| segment[1] <= self.high_watermark);
+        let committed_end = committed.clone().last().map_or(bounds[0], |segment| segment[1]);
+        let mut kept =
+            committed.skip_while(is_expired).skip_while(is_excess).skip_while(is_deleted);
+        kept.next().map_or(committed_end, |segment| segment[0])
     }
 
     /// The first offsets of the transactions that have begun below `end`, and not ended there.
@@ -135,8 +199,4 @@ impl List {
 
 pub fn transaction_of(batch: &Batch) -> Option<ProducerId> {
     batch.producer_id().filter(|_| batch.is_transactional())
-}
-
-fn is_data_of(batch: &Batch, producer: ProducerId) -> bool {
-    batch.producer_id() == Some(producer) && !batch.is_control()
 }

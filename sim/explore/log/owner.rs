@@ -20,12 +20,12 @@ use ottla::log::producer_state::AppendOrigin;
 use ottla::log::recovery::{CheckpointState, KnownState};
 use ottla::log::txn_marker::TxnMarker;
 use ottla::log::{Log, LogConfig};
-use ottla::protocol::records::batch::Batch;
+use ottla::protocol::records::batch::{Batch, sequence_plus};
 use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
 use ottla::types::{LeaderEpoch, Offset, ProducerId, ProducerIdAndEpoch, TopicId};
 use ottla_sim_world::prng::{Prng, Subsystem};
 
-use super::comparison::{compare_records, compare_state};
+use super::comparison::{compare_records, compare_state, expect_equal};
 use super::list::List;
 
 const DIRECTORY: &str = "/data";
@@ -38,6 +38,10 @@ const KEYS: usize = 8;
 
 /// The log's clock advances so far with each step.
 const STEP_MS: i64 = 10;
+const DAY_MS: i64 = 86_400_000;
+
+/// Indexes hold offsets in 32 bits, relative to their segment.
+const FIRST_OFFSETS: [i64; 4] = [0, 0, (1 << 31) - 100, (1 << 32) - 100];
 
 pub type Outcome<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
 
@@ -53,12 +57,14 @@ enum Step {
     Retain,
     Compact,
     Release,
+    Leap,
+    ExpireProducers,
     Compare,
     Stop,
 }
 
 /// Each walk draws the weight of a step from its range.
-const WEIGHTS: [(Step, Range<u64>); 12] = [
+const WEIGHTS: [(Step, Range<u64>); 14] = [
     (Step::Append, 10..40),
     (Step::Flush, 2..10),
     (Step::Commit, 1..8),
@@ -69,6 +75,8 @@ const WEIGHTS: [(Step, Range<u64>); 12] = [
     (Step::Retain, 0..4),
     (Step::Compact, 1..6),
     (Step::Release, 0..3),
+    (Step::Leap, 0..2),
+    (Step::ExpireProducers, 0..3),
     (Step::Compare, 1..2),
     (Step::Stop, 0..3),
 ];
@@ -79,6 +87,8 @@ pub struct Memory {
     weighted_steps: Vec<Step>,
     list: List,
     epoch: LeaderEpoch,
+    /// The sum of the clock's leaps.
+    leaps_ms: i64,
     pub checkpoints: CheckpointState,
     pub steps: Vec<String>,
     pub counts: BTreeMap<&'static str, usize>,
@@ -103,16 +113,19 @@ impl Memory {
             index_interval_bytes: *prng.pick(&[1, 300]),
             retention_ms: *prng.pick(&[None, None, Some(300)]),
             retention_bytes: *prng.pick(&[None, Some(0), Some(5000)]),
+            producer_id_expiration_ms: *prng.pick(&[10 * STEP_MS, DAY_MS]),
             cleanup_compact: prng.happens(0.5),
             ..LogConfig::default()
         };
+        let list = List::starting_at(Offset(*prng.pick(&FIRST_OFFSETS)));
         let repeated = |(step, weights)| vec![step; prng.between(weights) as usize];
 
         Memory {
             config: Arc::new(config),
             weighted_steps: WEIGHTS.into_iter().flat_map(repeated).collect(),
-            list: List::default(),
+            list,
             epoch: LeaderEpoch(0),
+            leaps_ms: 0,
             checkpoints: CheckpointState::default(),
             steps: Vec::new(),
             counts: BTreeMap::new(),
@@ -127,7 +140,8 @@ impl Shared {
     }
 
     fn now_ms(&self) -> i64 {
-        self.lock().steps.len() as i64 * STEP_MS
+        let memory = self.lock();
+        memory.leaps_ms + memory.steps.len() as i64 * STEP_MS
     }
 
     fn count(&self, what: &'static str) {
@@ -150,13 +164,20 @@ impl Owner {
         let config = shared.lock().config.clone();
         let checkpoints = shared.lock().checkpoints;
         let known = KnownState { checkpoints, ..KnownState::default() };
-        let opening =
-            Log::recover_boxed(env, Path::new(LOG_DIR), TOPIC, config, known, shared.now_ms());
-        let log = opening.await?.log;
+        let now_ms = shared.now_ms();
+        let opening = Log::recover_boxed(env, Path::new(LOG_DIR), TOPIC, config, known, now_ms);
+        let mut log = opening.await?.log;
+
+        let base = shared.lock().list.base;
+        if log.end() < base && shared.lock().list.batches.is_empty() {
+            log.truncate_fully_and_start_at(base, now_ms)?;
+            log.flush().await?;
+        }
 
         shared.count("recoveries");
         shared.lock().checkpoints.clean_shutdown = false;
         shared.lock().list.on_recovered(log.start(), log.end())?;
+        shared.lock().list.expire_producers(now_ms - log.config().producer_id_expiration_ms);
         Ok(Owner { log, shared, prng })
     }
 
@@ -177,6 +198,8 @@ impl Owner {
                 Step::Retain => self.retain().await?,
                 Step::Compact => self.compact().await?,
                 Step::Release => self.log.release(),
+                Step::Leap => self.shared.lock().leaps_ms += *self.prng.pick(&[300, DAY_MS]),
+                Step::ExpireProducers => self.expire_producers()?,
                 Step::Compare => self.compare().await?,
                 Step::Stop => return self.stop().await,
             }
@@ -204,6 +227,20 @@ impl Owner {
         compare_records(&self.log, &list, &mut self.prng).await
     }
 
+    fn expire_producers(&mut self) -> Outcome {
+        let now_ms = self.shared.now_ms();
+        let idle_ms = now_ms - self.log.config().producer_id_expiration_ms;
+        self.log.expire_producers(now_ms);
+
+        let expired = self.shared.lock().list.expire_producers(idle_ms);
+        for producer in expired {
+            expect_equal("an expired producer", self.log.producers().get(producer), None)?;
+            expect_equal("whether it is new", self.log.producers().is_new(producer), false)?;
+            self.shared.count("expiries");
+        }
+        Ok(())
+    }
+
     /// Appends one batch as a leader, or some as a follower.
     fn append(&mut self) -> Outcome {
         let now_ms = self.shared.now_ms();
@@ -212,7 +249,7 @@ impl Owner {
 
         let first = list.batches.len();
         for _ in 0..if is_leader { 1 } else { self.prng.between(1..4) } {
-            let batch = draw_batch(list, now_ms, &mut self.prng);
+            let batch = draw_batch(list, *epoch, now_ms, &mut self.prng);
             list.batches.push(batch.at_offset(list.end(), *epoch));
         }
 
@@ -324,7 +361,20 @@ impl Owner {
     async fn retain(&mut self) -> Outcome {
         self.measure().await?;
         let high_watermark = self.shared.lock().list.high_watermark;
-        let deletion = self.log.begin_delete_old_segments(high_watermark, self.shared.now_ms())?;
+        let now_ms = self.shared.now_ms();
+        let mut bounds = vec![self.log.first_base()];
+        for place in 0..self.log.segment_count() {
+            bounds.push(self.log.segment_of(bounds[place]).1);
+        }
+
+        let deletion = self.log.begin_delete_old_segments(high_watermark, now_ms)?;
+        if !self.log.config().cleanup_compact {
+            let found = deletion.as_ref().map_or(bounds[0], |deletion| deletion.next());
+            let expected =
+                self.shared.lock().list.retained_base(&bounds, self.log.config(), now_ms);
+            expect_equal("the first segment after retention", found, expected)?;
+        }
+
         let Some(deletion) = deletion else { return Ok(()) };
         if deletion.next() > high_watermark {
             return Err(
@@ -391,18 +441,29 @@ impl Owner {
 }
 
 /// The next batch of some producer, or the end of its transaction.
-fn draw_batch(list: &List, now_ms: i64, prng: &mut Prng) -> Batch {
+fn draw_batch(list: &List, leader_epoch: LeaderEpoch, now_ms: i64, prng: &mut Prng) -> Batch {
     let id = ProducerId(prng.between(0..PRODUCERS.end as u64) as i64);
-    if prng.happens(0.6) && list.open_transactions(list.end()).contains_key(&id) {
-        let producer = ProducerIdAndEpoch { id, epoch: 0 };
+    let last = list.batches_of(id).next();
+    let is_open = last.is_some_and(|batch| batch.is_transactional() && !batch.is_control());
+    let ends = is_open && prng.happens(0.6);
+    let raises_epoch = (ends || !is_open) && prng.happens(0.15);
+    let epoch = last.map_or(0, |batch| batch.producer_epoch()) + i16::from(raises_epoch);
+
+    if ends {
+        let producer = ProducerIdAndEpoch { id, epoch };
         let aborts = prng.happens(0.5);
-        return TxnMarker { producer, aborts, coordinator_epoch: 0, raises_epoch: false }
-            .to_batch(now_ms);
+        let coordinator_epoch = leader_epoch.0;
+        return TxnMarker { producer, aborts, coordinator_epoch, raises_epoch }.to_batch(now_ms);
     }
 
-    let base_sequence = list.last_data_of(id).map_or(0, |batch| batch.last_sequence() + 1);
+    let base_sequence = match list.data_of(id).next() {
+        Some(batch) if !raises_epoch => sequence_plus(batch.last_sequence(), 1),
+        // A log takes any sequence from a producer that it does not know.
+        None if last.is_none() => i32::MAX - prng.index(6) as i32,
+        _ => 0,
+    };
     let mut builder = BatchBuilder::new(BatchOptions {
-        producer: PRODUCERS.contains(&id.0).then_some(Producer { id, epoch: 0, base_sequence }),
+        producer: PRODUCERS.contains(&id.0).then_some(Producer { id, epoch, base_sequence }),
         transactional: id.0 > PRODUCERS.start,
         ..BatchOptions::default()
     });
