@@ -342,6 +342,14 @@ impl World for Queue {
         self.check_drains().map(|()| true)
     }
 
+    /// A successor must load all that was written, and drain the queue from there.
+    fn check_reload(&self) -> Result<(), String> {
+        let mut successor = self.clone();
+        successor.elect()?;
+        successor.check_coordinator()?;
+        successor.check_drains()
+    }
+
     fn fingerprint(&self, choices: &mut Vec<u32>) -> u64 {
         let Scope { releases, rejects, timeouts, failovers, compactions, prunings, .. } = self.left;
         add_faults_left(choices, &[releases, rejects, timeouts, failovers, compactions]);

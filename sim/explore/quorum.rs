@@ -379,6 +379,10 @@ impl World for Quorum {
         Ok(true)
     }
 
+    fn check_reload(&self) -> Result<(), String> {
+        self.nodes.iter().try_for_each(|node| node.check_reload())
+    }
+
     /// Nodes differ only in their names, so all worlds that are equal but for these have one fingerprint.
     fn fingerprint(&self, choices: &mut Vec<u32>) -> u64 {
         let of_nodes = |at: usize| self.nodes.iter().fold(0, |all, it| all ^ it.fingerprints[at]);

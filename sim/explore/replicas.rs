@@ -446,6 +446,25 @@ impl World for Partition {
         Ok(true)
     }
 
+    /// A clean stop stores the high watermark, and the next process compares logs by their epochs.
+    fn check_reload(&self) -> Result<(), String> {
+        for broker in &self.brokers {
+            let below = broker.log.get(..broker.replica.high_watermark().0 as usize);
+            if !below.is_some_and(|below| self.committed.starts_with(below)) {
+                return Err(format!("broker {} counts other records as committed", broker.id.0));
+            }
+
+            for other in self.brokers.iter().filter(|other| other.id < broker.id) {
+                let pairs = broker.log.iter().zip(&other.log);
+                let mut diverged = pairs.skip_while(|(ours, theirs)| ours == theirs);
+                if diverged.any(|((ours, _), (theirs, _))| ours == theirs) {
+                    return Err(format!("the epochs of broker {} hide a divergence", broker.id.0));
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn fingerprint(&self, choices: &mut Vec<u32>) -> u64 {
         choices.extend(self.network.messages().map(|message| message.fingerprint as u32));
         let Scope { writes, crashes, rollbacks, restarts, fencings, lags, terms, .. } = self.left;

@@ -28,6 +28,12 @@ pub trait World: Clone {
     /// something that allows events and prevents none, such as a message that may be lost.
     fn fingerprint(&self, choices: &mut Vec<u32>) -> u64;
 
+    /// Compares the live cores with cores that are loaded from what they have written. Walks do
+    /// that after each step; a search cannot afford it.
+    fn check_reload(&self) -> Result<(), String> {
+        Ok(())
+    }
+
     /// How far this state has come. The largest numbers show that a scope has what it is meant to have.
     fn counts(&self) -> Vec<(&'static str, usize)> {
         vec![]

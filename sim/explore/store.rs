@@ -10,7 +10,7 @@ use std::time::Duration;
 use ottla::log::epochs::{EpochEntry, LeaderEpochs};
 use ottla::remote::block::Extent;
 use ottla::remote::deletion::{Deletions, KeptRevisions};
-use ottla::remote::format::ObjectId;
+use ottla::remote::format::{ObjectId, Stored};
 use ottla::remote::manifest::{Manifest, RemoteSegment};
 use ottla::remote::merge::MergeRules;
 use ottla::remote::reconcile::{LeaderLog, Reconciled, reconcile};
@@ -214,8 +214,9 @@ impl TieredLog {
         Ok(())
     }
 
-    fn check_readable(&self) -> Result<(), String> {
-        for offset in (self.trimmed_end.0..self.local_start.0).filter(|_| self.is_claimed) {
+    /// Compares the records below `end` with those in the store.
+    fn check_readable(&self, end: Offset) -> Result<(), String> {
+        for offset in (self.trimmed_end.0..end.0).filter(|_| self.is_claimed) {
             let named = self
                 .manifest
                 .segments
@@ -301,7 +302,21 @@ impl World for TieredLog {
 
         self.live_at
             .extend(self.manifest.segments.iter().map(|segment| (segment.index.object, self.now)));
-        self.check_readable().map(|()| true)
+        self.check_readable(self.local_start).map(|()| true)
+    }
+
+    /// The next leader reads the same manifest, and may remove each local record that it names.
+    fn check_reload(&self) -> Result<(), String> {
+        let manifest = &self.manifest;
+        let reloaded = Manifest::decode(manifest.format(), &manifest.encode());
+        if reloaded.as_ref() != Some(manifest) || !manifest.is_valid() {
+            return Err(format!("{manifest:?} is read as {reloaded:?}, or is not valid"));
+        }
+        if self.is_claimed && manifest.end > self.end() {
+            return Err(format!("the store ends at {}, after the log", manifest.end));
+        }
+
+        self.check_readable(manifest.end)
     }
 
     fn fingerprint(&self, _choices: &mut Vec<u32>) -> u64 {

@@ -57,7 +57,7 @@ fn walk<W: World>(first: W, seed: u64, walks: &mut Walks) -> Result<(), Violatio
         && let Some(event) = chooser.take(&mut untried)
     {
         let mut next = world.clone();
-        let happened = without_panic(|| next.happen(event));
+        let happened = take_step(&mut next, event);
         if happened == Ok(false) {
             continue;
         }
@@ -76,6 +76,14 @@ fn walk<W: World>(first: W, seed: u64, walks: &mut Walks) -> Result<(), Violatio
         world = next;
     }
     Ok(())
+}
+
+/// As `World::happen`, with the comparison that only walks make.
+fn take_step<W: World>(world: &mut W, event: W::Event) -> Result<bool, String> {
+    without_panic(|| match world.happen(event)? {
+        true => world.check_reload().map(|()| true),
+        false => Ok(false),
+    })
 }
 
 /// The kind of an event is its name without the numbers of nodes and messages.
@@ -144,7 +152,7 @@ fn follow<W: World>(first: &W, steps: Vec<String>) -> Option<Violation> {
         let Some(event) = event else { continue };
 
         let mut next = world.clone();
-        match without_panic(|| next.happen(event)) {
+        match take_step(&mut next, event) {
             Ok(false) => {}
             Ok(true) => {
                 path.push(step);

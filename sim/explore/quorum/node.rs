@@ -160,6 +160,23 @@ impl Node {
         }
     }
 
+    /// The core must know what its state file and its log would tell the next process.
+    pub fn check_reload(&self) -> Result<(), String> {
+        let reloaded = open(self.id, &self.log);
+        let log = LogEnd { durable_end: Offset(self.durable_len as i64), ..reloaded.log() };
+        let live = (self.raft.state(), self.raft.voters(), self.raft.log());
+
+        // A leader that has resigned stays in the file, so that it never leads this epoch again.
+        let leader =
+            self.state.leader.filter(|id| node_of(*id) != self.id || self.raft.is_leader());
+        let stored = (QuorumState { leader, ..self.state.clone() }, reloaded.voters(), log);
+
+        match live == stored {
+            true => Ok(()),
+            false => Err(format!("node {} has {live:?}, and its disk {stored:?}", self.id)),
+        }
+    }
+
     fn end(&self) -> Offset {
         Offset(self.log.len() as i64)
     }
