@@ -79,7 +79,7 @@ const MEMBERSHIP: MembershipConfig = MembershipConfig {
     size_max: 100,
 };
 
-const CONFIG: GroupConfig = GroupConfig {
+pub const CONFIG: GroupConfig = GroupConfig {
     session_timeout_min_ms: TIMEOUT_MS,
     session_timeout_max_ms: TIMEOUT_MS,
     initial_rebalance_delay_ms: 0,
@@ -341,7 +341,7 @@ impl Group {
                 self.decide(|groups, ctx| groups.on_join(&request, &joiner, ctx));
             }
             Phase::Sync(members) => {
-                let assignments = assignments(&members, epoch);
+                let assignments = assignments(TOPIC, &members, epoch);
                 let request = SyncGroupRequest {
                     group_id,
                     member_id,
@@ -540,10 +540,14 @@ impl Group {
 }
 
 /// What a classic leader assigns: the partitions move on with each generation.
-fn assignments(members: &[Text], generation: i32) -> Vec<SyncGroupRequestAssignment> {
+pub fn assignments(
+    topic: &str,
+    members: &[Text],
+    generation: i32,
+) -> Vec<SyncGroupRequestAssignment> {
     let assignment = |(member_id, at): (&Text, i32)| {
         let share = (0..PARTITIONS).filter(|it| (it + generation) % members.len() as i32 == at);
-        let topics = [(TOPIC.to_string(), share.map(|it| it as u32).collect())].into();
+        let topics = [(topic.to_string(), share.map(|it| it as u32).collect())].into();
         SyncGroupRequestAssignment {
             member_id: member_id.clone(),
             assignment: encode_assignment(&topics).expect("it is short"),

@@ -7,7 +7,8 @@
 //!
 //! Start at `search`, then read `elections`, a small world. The search needs no scheduler and no
 //! simulated disk, and shares only `sim/invariants` and the random numbers with the random runs.
-//! Only `log`, whose walks need a disk, runs in the simulated world.
+//! Only `log` and `journal`, whose walks need a disk, run in the simulated world. `aging` has walks
+//! of the coordinators in which time passes, and their state expires.
 //!
 //! The search takes the cores out of the cluster. They are the types that run in production. Their
 //! drivers are not: the search has small ones of its own, with a list for a log and a set of
@@ -140,6 +141,7 @@ macro_rules! scope {
     };
 }
 
+mod aging;
 mod coordinator;
 mod elections;
 mod groups;
@@ -170,10 +172,13 @@ pub struct Arguments {
     /// The seed of the first walk
     #[arg(long, default_value_t = 1, requires = "walks", value_parser = clap::value_parser!(u64).range(..u64::MAX / 2))]
     seed: u64,
+    /// Only the walks of the coordinators with running clocks, in which their state expires
+    #[arg(long, requires = "walks")]
+    coordinators: bool,
     /// Only the walks of one real log on the simulated disk
     #[arg(long, requires = "walks")]
     log: bool,
-    /// Only the walks of one real log with the flusher and the journal of its directory
+    /// Only the walks of three real logs with the flusher and the journal of their directory
     #[arg(long, requires = "walks")]
     journal: bool,
     /// Only this scope of the quorum, such as `epochs=2,timeouts=3,writes=1`
@@ -274,7 +279,10 @@ impl Arguments {
     }
 
     pub fn has_scope(&self) -> bool {
-        self.log || self.journal || all_tasks(self).iter().any(|task| task.is_chosen)
+        self.coordinators
+            || self.log
+            || self.journal
+            || all_tasks(self).iter().any(|task| task.is_chosen)
     }
 
     /// How many states of the chosen scope a search without a scope covers. `None` for walks.

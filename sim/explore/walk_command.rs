@@ -96,6 +96,12 @@ fn tasks(arguments: &Arguments) -> Vec<Task> {
 
     let mut tasks: Vec<Task> = worlds.into_iter().flatten().collect();
     tasks.push(Task {
+        name: "--coordinators".to_owned(),
+        is_chosen: arguments.coordinators,
+        seeds: seeds.clone(),
+        walk: Box::new(super::aging::walk_all),
+    });
+    tasks.push(Task {
         name: "--log".to_owned(),
         is_chosen: arguments.log,
         seeds: seeds.clone(),
