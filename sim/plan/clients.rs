@@ -465,6 +465,7 @@ impl Plan {
             // A leader whose clock is behind writes times that are old for the next one.
             Fault::WallJump { by_ms, .. } if self.nodes.len() > 1 => by_ms.abs(),
             Fault::WallJump { by_ms, .. } => by_ms.max(0),
+            Fault::Leap { ms } => ms as i64,
             _ => 0,
         });
         let passes_ms = self.lasts_ms as i64 + jumps.sum::<i64>() + CLOCK_SLACK_MS;

@@ -254,6 +254,10 @@ pub enum Fault {
         node: usize,
         by_ms: i64,
     },
+    /// Both clocks of all hosts move on at once, and all timers that are due then fire.
+    Leap {
+        ms: u64,
+    },
     Drift {
         node: usize,
         ppm: i64,
@@ -374,7 +378,7 @@ impl Fault {
             Fault::Cut { .. } | Fault::ConnectsHang { .. } => Class::Partition,
             Fault::SlowLink { .. } => Class::SlowLinks,
             Fault::Refuse { .. } | Fault::Misroute { .. } | Fault::Twin { .. } => Class::Addresses,
-            Fault::WallJump { .. } | Fault::Drift { .. } => Class::Clock,
+            Fault::WallJump { .. } | Fault::Leap { .. } | Fault::Drift { .. } => Class::Clock,
         }
     }
 
@@ -530,7 +534,7 @@ impl Class {
             Class::Partition => "links are cut one way, both ways or in turn; connects hang",
             Class::SlowLinks => "a link has seconds of latency and a trickle of bandwidth",
             Class::Addresses => "an address refuses or leads to another node; a broker has a twin",
-            Class::Clock => "the wall clock jumps up to a day, both clocks drift up to 5 %",
+            Class::Clock => "a wall clock jumps a day, clocks drift 5 %, all clocks leap a week",
             Class::Damage => {
                 "rot, bad sectors, lost writes, old and empty disks, also of last copies"
             }

@@ -221,6 +221,7 @@ impl Nemesis {
                 world.lateness(node).begin(until, planned.prng(self.plan.seed));
             }
             Fault::WallJump { node, by_ms } => world.clock(node).jump_wall(by_ms),
+            Fault::Leap { ms } => world.scheduler.leap(ms),
             Fault::Drift { node, ppm } => world.clock(node).set_drift(ppm),
             _ => {}
         }

@@ -1,7 +1,7 @@
 //! The clocks of a node: one that only goes forward, a little fast or slow, and one that lies.
 //!
 //! Promises are in `src/base/env/clock.rs`. Broken here: the wall clock is off by a drawn amount and
-//! jumps, both clocks drift, and a sleep ends late.
+//! jumps, both clocks drift and leap, and a sleep ends late.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -55,8 +55,8 @@ impl NodeClock {
     }
 
     pub fn wall_ms(&self) -> i64 {
-        let state = self.state.lock().unwrap();
-        WALL_START_MS + state.local(self.scheduler.now()).as_millis() as i64 + state.wall_offset_ms
+        let offset_ms = self.state.lock().unwrap().wall_offset_ms;
+        WALL_START_MS + self.local().as_millis() as i64 + offset_ms
     }
 
     /// A process starts: its monotonic time begins now.
@@ -65,7 +65,7 @@ impl NodeClock {
     }
 
     fn local(&self) -> Duration {
-        self.state.lock().unwrap().local(self.scheduler.now())
+        self.state.lock().unwrap().local(self.scheduler.now()) + self.scheduler.leaped()
     }
 }
 
@@ -113,7 +113,7 @@ impl Clock for SimClock {
                 state.global_wait(left) + late
             };
             // The drift may have changed meanwhile, so check again. The bound avoids an overflow.
-            self.node.scheduler.sleep(wait.min(Duration::from_secs(1 << 32))).await;
+            self.node.scheduler.sleep_until_leap(wait.min(Duration::from_secs(1 << 32))).await;
         }
     }
 }
@@ -164,6 +164,20 @@ mod tests {
             assert_eq!(clock.wall_ms(), wall - 86_400_000);
             assert!(clock.now() >= now);
             assert!(clock.now().since(now) < Duration::from_millis(1));
+        });
+    }
+
+    #[test]
+    fn a_leap_moves_both_clocks_and_ends_the_sleeps_that_are_due() {
+        with_clock(0, |node| async move {
+            let hour = Duration::from_secs(3600);
+            let clock = node.boot();
+            let scheduler = node.scheduler.clone();
+            node.scheduler.run_after(Duration::from_secs(1), move || scheduler.leap(3_600_000));
+
+            clock.sleep(hour + Duration::from_secs(5)).await;
+            assert_eq!(node.scheduler.now().as_secs(), 5);
+            assert_eq!((clock.wall_ms() - WALL_START_MS) / 1000, 3605);
         });
     }
 

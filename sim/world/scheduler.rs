@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -20,6 +21,7 @@ use madsim::time::TimeHandle;
 pub struct Scheduler {
     time: TimeHandle,
     queue: Arc<Mutex<Queue>>,
+    leaped_ms: Arc<AtomicU64>,
 }
 
 #[derive(Default)]
@@ -43,7 +45,11 @@ enum Event {
 impl Scheduler {
     /// Starts the driver on `host`, a node that is never killed.
     pub fn start(host: &NodeHandle) -> Scheduler {
-        let scheduler = Scheduler { time: TimeHandle::current(), queue: Arc::default() };
+        let scheduler = Scheduler {
+            time: TimeHandle::current(),
+            queue: Arc::default(),
+            leaped_ms: Arc::default(),
+        };
         let driver = scheduler.clone();
         host.spawn(poll_fn(move |cx| driver.run_due(cx)));
         scheduler
@@ -52,6 +58,36 @@ impl Scheduler {
     /// Time since the run began, the same for all nodes.
     pub fn now(&self) -> Duration {
         self.time.elapsed()
+    }
+
+    /// Moves the clocks of all hosts on, while the time of the run stands still. So disks, links
+    /// and faults take as long as they would have.
+    pub fn leap(&self, ms: u64) {
+        self.leaped_ms.fetch_add(ms, Ordering::Relaxed);
+
+        let queue = self.queue.lock().unwrap();
+        let sleepers = Vec::from_iter(queue.events.values().filter_map(|event| match event {
+            Event::Wake(waker) => Some(waker.clone()),
+            Event::Run(_) => None,
+        }));
+        drop(queue);
+        sleepers.into_iter().for_each(Waker::wake);
+    }
+
+    /// The sum of all leaps so far.
+    pub fn leaped(&self) -> Duration {
+        Duration::from_millis(self.leaped_ms.load(Ordering::Relaxed))
+    }
+
+    /// As `sleep`, but a leap ends it, too.
+    pub async fn sleep_until_leap(&self, wait: Duration) {
+        let leaped = self.leaped();
+        let mut sleep = self.sleep(wait);
+        poll_fn(|cx| match self.leaped() == leaped {
+            true => Pin::new(&mut sleep).poll(cx),
+            false => Poll::Ready(()),
+        })
+        .await
     }
 
     pub fn run_at(&self, at: Duration, event: impl FnOnce() + Send + 'static) {
