@@ -36,26 +36,14 @@ pub type CommittedOffsets = BTreeMap<TopicIdPartition, (i64, i32, Text)>;
 impl ReplicaLog {
     pub fn replay<S: StateMachine + Default>(&self) -> Result<S, Violation> {
         let mut state = S::default();
-        for batch in &self.batches {
-            let producer = batch.producer_id().filter(|_| batch.is_transactional());
-            if let (Some(producer), Some(marker)) = (producer, txn_index::marker(batch)) {
-                state.on_transaction_end(producer, marker.aborts);
-            }
-            for (at, record) in records(batch) {
-                let replayed = match producer {
-                    Some(producer) => state.replay_in_transaction(producer, at, record),
-                    None => state.replay(at, record),
-                };
-                replayed.map_err(|error| broken(format!("the record at {at}: {error}")))?;
-            }
-        }
+        self.batches.iter().try_for_each(|batch| replay_batch(&mut state, batch))?;
         Ok(state)
     }
 
     /// The groups or transactional ids that it has records of, also deleted ones.
     pub fn names(&self) -> BTreeSet<Text> {
-        let names = self.keys().filter_map(|mut key| key.get::<Text>("name").ok());
-        names.filter(|name| !name.is_empty()).cold_collect()
+        let records = self.batches.iter().flat_map(records);
+        records.filter_map(|(_, record)| name_of(&record)).cold_collect()
     }
 
     pub fn share_keys(&self) -> BTreeSet<ShareKey> {
@@ -94,7 +82,28 @@ pub fn compare<T: Debug + PartialEq>(name: &str, told: &T, stored: &T) -> Result
     Err(broken(format!("of {name} the coordinator says\n{told:?}\nand its log\n{stored:?}")))
 }
 
-fn records(batch: &Batch) -> impl Iterator<Item = (Offset, Record)> + '_ {
+pub(crate) fn replay_batch<S: StateMachine>(state: &mut S, batch: &Batch) -> Result<(), Violation> {
+    let producer = batch.producer_id().filter(|_| batch.is_transactional());
+    if let (Some(producer), Some(marker)) = (producer, txn_index::marker(batch)) {
+        state.on_transaction_end(producer, marker.aborts);
+    }
+    for (at, record) in records(batch) {
+        let replayed = match producer {
+            Some(producer) => state.replay_in_transaction(producer, at, record),
+            None => state.replay(at, record),
+        };
+        replayed.map_err(|error| broken(format!("the record at {at}: {error}")))?;
+    }
+    Ok(())
+}
+
+/// The group or transactional id that a record is about. It follows the type of the record.
+pub(crate) fn name_of(record: &Record) -> Option<Text> {
+    let name = Reader::new(record.key.slice(2..)).get::<Text>("name").ok();
+    name.filter(|name| !name.is_empty())
+}
+
+pub(crate) fn records(batch: &Batch) -> impl Iterator<Item = (Offset, Record)> + '_ {
     let all = batch.records(DECOMPRESSED_BYTES_MAX).filter(|_| !batch.is_control());
     all.filter_map(|record| {
         let record = record.expect("the batch is as it was appended");

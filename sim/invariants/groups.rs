@@ -23,6 +23,8 @@ struct CommittedOffset {
     sent: i64,
     /// The largest that was acknowledged.
     acked: i64,
+    /// When the commit of `acked` was sent.
+    acked_sent_at: u64,
     /// Sent, and nobody knows what became of them: one may still replace a larger number.
     in_doubt: Vec<i64>,
 }
@@ -32,6 +34,8 @@ struct CommittedOffset {
 pub struct Known {
     generation: i32,
     acked: i64,
+    /// When the acknowledged commit was sent. An expiry since then may have taken it.
+    pub acked_sent_at: u64,
 }
 
 impl GroupChecker {
@@ -55,8 +59,22 @@ impl GroupChecker {
     }
 
     pub fn known(&self, partition: u32) -> Known {
-        let acked = self.offsets.get(&partition).map_or(0, |offset| offset.acked);
-        Known { generation: self.generation, acked }
+        let offset = self.offsets.get(&partition);
+        let acked = offset.map_or(0, |offset| offset.acked);
+        let acked_sent_at = offset.map_or(0, |offset| offset.acked_sent_at);
+        Known { generation: self.generation, acked, acked_sent_at }
+    }
+
+    /// A commit that was sent `at` that time of the run is acknowledged.
+    pub fn on_commit_sent_at(&mut self, partition: u32, at: u64) {
+        let committed = self.offsets.entry(partition).or_default();
+        committed.acked_sent_at = committed.acked_sent_at.max(at);
+    }
+
+    /// The group has expired, so its generations begin again.
+    pub fn forget_generations(&mut self) {
+        self.generation = 0;
+        self.owners.clear();
     }
 
     /// The number to commit next.

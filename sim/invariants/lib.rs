@@ -24,6 +24,7 @@ pub mod assignments;
 pub mod cases;
 pub mod causes;
 pub mod coordinators;
+pub mod expiry;
 pub mod fatal_errors;
 pub mod fetch_sessions;
 pub mod groups;
@@ -104,6 +105,12 @@ invariants! {
         "a committed offset stays until a later one replaces it",
     CoordinatorMatchesLog "I33"
         "the next coordinator finds the same state in the log",
+    ExpiresOnlyWhenDue "E1"
+        "no offset, group, member or transactional id expires before its time, or while it is in use",
+    DueStateExpires "E2"
+        "sessions, transactions, offsets, groups and transactional ids end when their time is over",
+    ReusedNameStartsFresh "E3"
+        "a topic or group keeps what it has got, and has nothing of an earlier one with its name",
     MembersSurvive "I90"
         "a member that follows the protocol gets no error that ends a real client",
     GroupTypeFollowsMembers "I91"
@@ -294,6 +301,7 @@ impl Invariant {
                 | Invariant::CompactionMakesProgress
                 | Invariant::BackgroundWorkDone
                 | Invariant::DeadBrokerFenced
+                | Invariant::DueStateExpires
                 | Invariant::QueueDrains
                 | Invariant::StoreCatchesUp
                 | Invariant::DrillsSucceed

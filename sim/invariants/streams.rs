@@ -11,10 +11,6 @@ use ottla::protocol::wire::Text;
 use ottla::types::cold::ColdFromIter;
 
 use super::{Invariant, Violation};
-use crate::plan::consumer_members::SESSION_MS;
-
-/// A session lasts so long at least, also on a clock that is a little fast.
-const SESSION: Duration = Duration::from_millis(SESSION_MS * 9 / 10);
 
 #[derive(Default)]
 pub struct StreamsChecker {
@@ -33,6 +29,7 @@ pub struct Exchange {
     pub is_excused: bool,
     pub sent: Duration,
     pub answered: Duration,
+    pub session: Duration,
 }
 
 #[derive(Default)]
@@ -53,7 +50,8 @@ impl StreamsChecker {
     ) -> Result<(), Violation> {
         let Holder { mut tasks, mut until, .. } = self.holders.remove(member).unwrap_or_default();
         if !last.is_excused {
-            until = last.sent + SESSION;
+            // The clock of the coordinator may be a little fast.
+            until = last.sent + last.session * 9 / 10;
         }
 
         let applies = !last.is_excused && until > last.answered;
@@ -159,7 +157,9 @@ mod tests {
             [0, 1].into_iter().all(|turn: u16| {
                 let at = Duration::from_secs(seconds) * turn.into();
                 let is_excused = is_excused[usize::from(turn)];
-                let exchange = Exchange { node: turn.into(), is_excused, sent: at, answered: at };
+                let session = Duration::from_secs(6);
+                let exchange =
+                    Exchange { node: turn.into(), is_excused, sent: at, answered: at, session };
                 checker.on_assigned((&turn.to_string(), turn), &task, exchange).is_ok()
             })
         };

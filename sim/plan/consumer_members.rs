@@ -93,7 +93,7 @@ impl Plan {
     }
 }
 
-/// Of all members, whatever protocol they speak.
+/// The session of all members, unless `lifetimes` draws a shorter one.
 pub const SESSION_MS: u64 = 6000;
 
 fn member(prng: &mut Prng, lasts_ms: u64, classic: f64) -> ConsumerMemberPlan {

@@ -33,7 +33,7 @@ mod script;
 mod small;
 pub mod stories;
 mod tenants;
-mod tiny;
+pub(crate) mod tiny;
 mod transactors;
 mod unreliable;
 
@@ -177,6 +177,7 @@ impl Plan {
             // They begin when the cluster is at rest.
             plan.drills.clear();
         }
+        plan.draw_lifetimes();
         plan
     }
 
@@ -312,6 +313,7 @@ impl Plan {
             streams: None,
             monitor: None,
             schemas: None,
+            lifetimes: None,
             audits: 0,
             operations: vec![],
             has_proxy: false,

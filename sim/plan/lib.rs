@@ -44,6 +44,9 @@
 //! 0, -1 and the ends of each range. That file lists the options that are left out, with the
 //! reasons.
 //!
+//! Plans without drills in which all nodes heal also get short sessions, lifetimes and intervals,
+//! and often leaps of all clocks by hours or days (`plan/lifetimes.rs`).
+//!
 //! Simulated records are few and small, so plans also shrink the bounds on one step of long work
 //! (`src/base/types/bound.rs`), slow down other threads, and strike between two steps. A batch
 //! names each bound that it did not reach, and each kind of work that it did not interrupt. That
@@ -109,6 +112,7 @@ pub mod drills;
 pub mod fault;
 pub mod features;
 pub mod library;
+pub mod lifetimes;
 pub mod logins;
 pub mod monitor;
 pub mod operations;
@@ -202,6 +206,8 @@ pub struct Plan {
     pub monitor: Option<monitor::MonitorPlan>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schemas: Option<schemas::SchemasPlan>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lifetimes: Option<lifetimes::LifetimesPlan>,
     /// About so many times during the faults, each coordinator is compared with its log.
     #[serde(default)]
     pub audits: u64,
@@ -536,6 +542,7 @@ impl Plan {
         let others = others + usize::from(self.logins.is_some());
         let others = others + usize::from(self.audits > 0) + usize::from(self.monitor.is_some());
         let others = others + self.schema_clients() + usize::from(!self.operations.is_empty());
+        let others = others + usize::from(self.reuses_names());
         nodes.len() + producers.len() + consumers.len() + admins.len() + others + 1
     }
 }

@@ -133,7 +133,12 @@ impl<'a> CalmStretch<'a> {
 fn changes_cluster(role: Role) -> bool {
     matches!(
         role,
-        Role::Preparer | Role::Admin(_) | Role::Mover | Role::Operator | Role::VoterAdmin
+        Role::Preparer
+            | Role::Admin(_)
+            | Role::Mover
+            | Role::Operator
+            | Role::VoterAdmin
+            | Role::Reuser
     )
 }
 

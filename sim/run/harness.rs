@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use ottla::coordinator::runtime::partition_of;
 use ottla::coordinator::transaction;
@@ -88,6 +89,10 @@ impl CauseRecorder {
 impl Harness for SimHarness {
     fn now_nanos(&self) -> u64 {
         self.world.scheduler.now().as_nanos() as u64
+    }
+
+    fn leaped(&self) -> Duration {
+        self.world.scheduler.leaped()
     }
 
     fn note(&self, process: &str, what: String) {

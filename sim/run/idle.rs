@@ -8,7 +8,6 @@ use crate::deadline::Deadline;
 use crate::invariants::{Invariant, Violation};
 use crate::nemesis::replace_unneeded_disk;
 use crate::plan::Plan;
-use crate::plan::fault::Fault;
 use crate::world::{Kill, World};
 
 /// A session ends, a checkpoint follows, then a compaction, then the removal of its files: a minute each.
@@ -39,8 +38,7 @@ pub async fn wait_for_background_work(
     let nodes = (0..plan.nodes.len()).map(|node| broker::settings(plan, node));
     let nodes: Vec<_> = nodes.collect::<Result<_, _>>().expect("the nodes have started with them");
     // With a clock that is behind, records pass `min.compaction.lag.ms` as slowly as they were written.
-    let has_jumped = plan.faults.iter().any(|it| matches!(it.fault, Fault::WallJump { .. }));
-    let lag = Duration::from_millis(if has_jumped { plan.lasts_ms } else { 0 });
+    let lag = Duration::from_millis(if plan.has_wall_jumps() { plan.lasts_ms } else { 0 });
     let mut deadline = Deadline::new(world.now() + BACKGROUND_WORK_MAX + lag, CLEANING_PASS_MAX);
     while let Some(evidence) = checker.unfinished_work(world, &nodes) {
         if deadline.has_passed(world.now(), checker.cleaned_offsets(world)) {

@@ -80,6 +80,7 @@ mod calm;
 mod coverage;
 mod deadline;
 pub mod drills;
+mod expiry;
 pub mod file_sweep;
 mod harness;
 mod idle;

@@ -30,6 +30,7 @@ use crate::drills;
 use crate::drills::tally::Tally;
 use crate::invariants::{Invariant, Kind, Violation};
 
+use crate::expiry;
 use crate::fields::{Fields, Seen};
 use crate::history::{Entry, HistoryEvent};
 use crate::idle;
@@ -202,6 +203,7 @@ fn run_on_this_thread(plan: Plan, kept_max: usize, until: Option<Duration>) -> R
     let history = workload.as_ref().map(|workload| workload.history.entries()).unwrap_or_default();
     let checker = remains.checker.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     let mut coverage = coverage::count(&history);
+    coverage.extend(workload.iter().flat_map(|workload| workload.expiries().coverage()));
     coverage.extend(nemesis.iter().flat_map(Nemesis::refusals));
     coverage.extend(checker.iter().flat_map(|checker| checker.reached()));
     coverage.extend(remains.last_copy.get().into_iter().flat_map(|checker| checker.coverage()));
@@ -277,6 +279,7 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     }
     if budget.is_intact() {
         wait_until_replicated(&world, &checker).await?;
+        expiry::wait(&world, &checker, &plan).await.map_err(violation_failure)?;
         if plan.idles {
             stay_idle(&world, &checker, &plan).await?;
         }
@@ -497,7 +500,7 @@ fn conditions(plan: &Plan) -> Conditions {
         // Who moves away is no leader any more, and clients hear of it.
         fault_free: plan.is_fault_free() && plan.moves.is_empty() && is_patient,
         power_failed: has_lost_power && (is_cluster || is_relaxed),
-        clock_jumped: faults().any(|fault| matches!(fault, Fault::WallJump { .. })),
+        clock_jumped: plan.has_wall_jumps(),
         replicas_keep_up: plan.faults.is_empty()
             && plan.moves.is_empty()
             && !plan.has_dynamic_voters()

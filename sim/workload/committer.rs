@@ -28,12 +28,14 @@ use crate::plan::clients::{CommitterAction, CommitterStep};
 
 mod transaction;
 
-const GROUP: &str = "committer";
+pub const GROUP: &str = "committer";
 
 /// The committed offset of one partition. `None`: it has none.
 #[derive(Debug, Default)]
 struct Register {
     acknowledged: Option<Offset>,
+    /// The acknowledged change was sent then, or later. An expiry since then may have undone it.
+    sent_at: u64,
     /// These had no response, so they may take effect at any time.
     in_doubt: BTreeSet<Option<Offset>>,
 }
@@ -107,7 +109,7 @@ async fn act<E: Env>(
         match result {
             _ if *partition != step.partition && step.action != CommitterAction::DeleteGroup => {}
             Err(CallError::ErrorResponse { code: ErrorCode::GroupIdNotFound }) => {}
-            _ if is_certain => register.acknowledged = value,
+            _ if is_certain => (register.acknowledged, register.sent_at) = (value, asked),
             _ => drop(register.in_doubt.insert(value)),
         }
     }
@@ -165,7 +167,13 @@ async fn compare<E: Env>(
             let offsets = topics.pop().map(|(_, offsets)| offsets).unwrap_or_default();
             let is_right = |(partition, register): (&u32, &Register)| {
                 let found = offsets.get(partition).copied();
-                found == register.acknowledged || register.in_doubt.contains(&found)
+                let has_expired = || {
+                    let expiries = workload.expiries();
+                    expiries.has_offset_expired(GROUP, &topic.name, *partition, register.sent_at)
+                };
+                found == register.acknowledged
+                    || register.in_doubt.contains(&found)
+                    || found.is_none() && has_expired()
             };
             let is_right = registers.iter().all(is_right);
             let verdict = is_right.then_some(()).ok_or_else(|| {

@@ -28,7 +28,7 @@ use crate::invariants::cases::Rule;
 use crate::invariants::causes::Standing;
 use crate::invariants::fatal_errors::{self, Instance, MemberKind};
 use crate::invariants::{Invariant, Violation};
-use crate::plan::consumer_members::{ConsumerMemberPlan, ConsumerMemberTurn, SESSION_MS};
+use crate::plan::consumer_members::{ConsumerMemberPlan, ConsumerMemberTurn};
 
 mod classic;
 mod described;
@@ -103,7 +103,10 @@ struct Member<'a, E: Env> {
 
 impl<E: Env> GroupMember for Member<'_, E> {
     const GROUP: &'static str = GROUP;
-    const SESSION_MS: i32 = SESSION_MS as i32;
+
+    fn session_ms(&self) -> u64 {
+        self.workload.plan.session_ms()
+    }
 
     fn member_id(&mut self) -> &mut Text {
         &mut self.id
@@ -137,8 +140,8 @@ impl<E: Env> GroupMember for Member<'_, E> {
     }
 
     fn on_error(&mut self, api: ApiKey, code: i16) -> Result<(), CallError> {
-        let may_expire = self.workload.may_have_checked_expiry()
-            && !self.workload.consumer_group().has_offsets();
+        let has_offsets = self.workload.consumer_group().has_offsets();
+        let may_expire = self.workload.may_have_lost_group(GROUP, has_offsets);
         let instance = self.plan.is_static.then_some(&self.processes);
         if !self.workload.has_cause(code, self.standing, instance, may_expire) {
             self.check(fatal_errors::check(api, code, MemberKind { is_classic: self.is_classic }));
@@ -240,7 +243,7 @@ impl<'a, E: Env> Member<'a, E> {
     }
 
     fn now(&self) -> Duration {
-        Duration::from_nanos(self.workload.now())
+        self.workload.elapsed()
     }
 
     async fn topic(&mut self) -> Result<Topic, CallError> {
@@ -343,7 +346,7 @@ impl<'a, E: Env> Member<'a, E> {
         if let Some(assigned) = &assigned {
             self.workload.note(self.name, format!("has {assigned:?} in {}", response.member_epoch));
         }
-        self.on_assigned(assigned, sent, SESSION_MS);
+        self.on_assigned(assigned, sent, self.session_ms());
         Ok(())
     }
 
@@ -470,12 +473,14 @@ impl<'a, E: Env> Member<'a, E> {
             }],
             ..OffsetCommitRequest::default()
         };
+        let sent_at = self.workload.now();
         let answered = self.call(&request).await;
         let code = answered.as_ref().ok().and_then(|it| it.topics.first()?.partitions.first());
         let code = code.map(|partition| partition.error_code);
         if code == Some(0) {
             // Any epoch of a member may commit, so only the offsets are compared.
             let mut group = self.workload.consumer_group();
+            group.on_commit_sent_at(partition, sent_at);
             let verdict = group.on_committed(known, i32::MAX, partition, offset);
             drop(group);
             self.check(verdict);
@@ -515,7 +520,7 @@ impl<'a, E: Env> Member<'a, E> {
         for (partition, known) in (0..).zip(known) {
             let offset = committed.get(&partition).map_or(-1, |offset| offset.0);
             let verdict = self.workload.consumer_group().on_fetched(known, partition, offset);
-            if verdict.is_err() {
+            if verdict.is_err() && !self.workload.has_expired(GROUP, partition, offset, known) {
                 return Ok(verdict);
             }
         }

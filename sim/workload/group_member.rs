@@ -14,12 +14,15 @@ use ottla::protocol::wire::{Request, Text};
 
 use crate::invariants::fatal_errors::Instance;
 
-/// The response to a JoinGroup must come before its client gives up.
-pub const CLASSIC_REBALANCE_MS: i32 = 3000;
-
 pub trait GroupMember {
     const GROUP: &str;
-    const SESSION_MS: i32;
+
+    fn session_ms(&self) -> u64;
+
+    /// The response to a JoinGroup must come before its client gives up.
+    fn classic_rebalance_ms(&self) -> u64 {
+        self.session_ms() / 2
+    }
 
     /// The member id, which is empty until the coordinator has made one.
     fn member_id(&mut self) -> &mut Text;
@@ -43,8 +46,8 @@ pub trait GroupMember {
     ) -> Result<Option<JoinGroupResponse>, CallError> {
         let request = JoinGroupRequest {
             group_id: Text::from(Self::GROUP),
-            session_timeout_ms: Self::SESSION_MS,
-            rebalance_timeout_ms: CLASSIC_REBALANCE_MS,
+            session_timeout_ms: self.session_ms() as i32,
+            rebalance_timeout_ms: self.classic_rebalance_ms() as i32,
             member_id: self.member_id().clone(),
             group_instance_id: self.instance(),
             protocol_type,

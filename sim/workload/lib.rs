@@ -32,6 +32,8 @@
 //!   topic that matches is assigned;
 //! - a committer without membership, who also resets and deletes offsets, and deletes its group. It
 //!   commits in transactions, too, and changes the same offset while they are open;
+//! - a reuser (`workload/reuse.rs`): it deletes topics and groups or lets them expire, and uses
+//!   their names again, also for groups of other kinds and within a transaction;
 //! - a Streams application: members in up to three processes, and an operator who deletes its
 //!   topics. Plans without share or streams clients begin with the feature levels of Kafka 4.1, as
 //!   an upgraded cluster has them;
@@ -101,6 +103,7 @@ use crate as workload;
 use crate::history::{Entry, History, HistoryEvent, incarnation};
 use crate::invariants::assignments::AssignmentChecker;
 use crate::invariants::coordinators::ReplicaLog;
+use crate::invariants::expiry::Expiries;
 use crate::invariants::fetch_sessions::LogStarts;
 use crate::invariants::groups::GroupChecker;
 use crate::invariants::{Invariant, Violation};
@@ -115,6 +118,7 @@ mod committer;
 mod consume;
 mod consumer_member;
 mod excuses;
+pub mod expiry;
 mod group_member;
 mod hostile;
 mod http;
@@ -132,6 +136,7 @@ mod prepare;
 mod produce;
 pub mod queue;
 mod record;
+mod reuse;
 mod schemas;
 mod security_admin;
 mod streams;
@@ -199,6 +204,8 @@ pub enum Role {
     SchemaClient(usize),
     /// Registers new schemas in a restored cluster.
     RestoredSchemaClient,
+    /// Uses a few names for ever new topics, groups and transactional ids.
+    Reuser,
     /// Comes when the others are gone.
     LastReader,
     /// Comes after the last reader.
@@ -235,6 +242,7 @@ impl fmt::Display for Role {
             Role::Monitor => f.write_str("monitor"),
             Role::SchemaClient(index) => write!(f, "schema-client-{index}"),
             Role::RestoredSchemaClient => f.write_str("restored-schema-client"),
+            Role::Reuser => f.write_str("reuser"),
             Role::LastReader => f.write_str("last-reader"),
             Role::Inspector => f.write_str("inspector"),
         }
@@ -272,6 +280,7 @@ pub fn roles(plan: &Plan) -> Vec<Role> {
     let later = later.chain(plan.monitor.as_ref().map(|_| Role::Monitor));
     let later = later.chain((0..plan.schema_clients()).map(Role::SchemaClient));
     let later = later.chain((!plan.operations.is_empty()).then_some(Role::Operator));
+    let later = later.chain(plan.reuses_names().then_some(Role::Reuser));
     producers.chain(consumers).chain(others).chain(later).collect()
 }
 
@@ -326,6 +335,7 @@ async fn run_role(env: DynEnv, workload: Arc<Workload>, role: Role) {
         Role::RestoredSchemaClient => {
             Box::pin(schemas::register_anew(&env, &workload, &name)).await
         }
+        Role::Reuser => Box::pin(reuse::run(&env, &workload, &name)).await,
         Role::LastReader => last_reader::run(&env, &workload, &name).await,
         Role::Inspector => inspect::run(&env, &workload, &name).await,
     }
@@ -338,6 +348,10 @@ const FORMER_COORDINATOR_MAX: Duration = Duration::from_secs(10);
 pub trait Harness: Send + Sync {
     /// Since the run began, the same for all processes.
     fn now_nanos(&self) -> u64;
+    /// How far all clocks have leaped ahead of that time.
+    fn leaped(&self) -> Duration {
+        Duration::ZERO
+    }
     /// Something for the trace.
     fn note(&self, process: &str, what: String);
     /// A client saw for itself that an invariant is broken.
@@ -437,6 +451,7 @@ pub struct Workload {
     streams: Mutex<streams::Application>,
     schemas: Mutex<schemas::Knowledge>,
     excuses: Mutex<excuses::Excuses>,
+    expiries: Mutex<Expiries>,
 }
 
 impl Workload {
@@ -467,6 +482,7 @@ impl Workload {
             streams: Mutex::default(),
             schemas: Mutex::default(),
             excuses: Mutex::default(),
+            expiries: Mutex::default(),
         };
         for (index, topic) in workload.plan.topics.iter().enumerate() {
             let (name, expected) = (topic.name.clone(), workload.plan.expected(index));
@@ -586,13 +602,6 @@ impl Workload {
     /// something old looks for the coordinator again, as a client does after an error.
     fn former_coordinator_max(&self) -> Duration {
         if self.plan.nodes.len() > 1 { FORMER_COORDINATOR_MAX } else { Duration::ZERO }
-    }
-
-    /// Whether a coordinator can have looked for expired offsets. A node's clock may be a little fast.
-    fn may_have_checked_expiry(&self) -> bool {
-        let interval_ms = self.plan.options.get("offsets.retention.check.interval.ms");
-        let interval_ms = interval_ms.and_then(|it| it.parse().ok()).unwrap_or(600_000);
-        Duration::from_nanos(self.now()) >= Duration::from_millis(interval_ms) * 9 / 10
     }
 
     fn note(&self, process: &str, what: String) {

@@ -120,7 +120,10 @@ struct Member<'a, E: Env> {
 
 impl<E: Env> GroupMember for Member<'_, E> {
     const GROUP: &'static str = GROUP;
-    const SESSION_MS: i32 = 6000;
+
+    fn session_ms(&self) -> u64 {
+        self.workload.plan.session_ms()
+    }
 
     fn member_id(&mut self) -> &mut Text {
         &mut self.id
@@ -193,7 +196,8 @@ impl<E: Env> Member<'_, E> {
 
     /// Whether the group may have been deleted, and created again.
     fn may_have_expired(&self) -> bool {
-        self.workload.may_have_checked_expiry() && !self.workload.group().has_offsets()
+        let has_offsets = self.workload.group().has_offsets();
+        self.workload.may_have_lost_group(GROUP, has_offsets)
     }
 
     /// The first one who asks makes the topic that keeps groups.
@@ -231,6 +235,7 @@ impl<E: Env> Member<'_, E> {
         }
         let metadata = self.partitions.iter().map(|&partition| partition as u8).collect();
         let protocol = JoinGroupRequestProtocol { name: Text::from("share"), metadata };
+        let began = self.workload.now();
         let Some(joined) = self.join_group(Text::from("simulation"), protocol).await? else {
             return Ok(());
         };
@@ -260,8 +265,7 @@ impl<E: Env> Member<'_, E> {
         let keeps_all = self.partitions.iter().all(|&it| assignment.contains(&(it as u8)));
         self.partitions = assignment.iter().map(|&partition| partition.into()).collect();
         self.generation = keeps_all.then_some(joined.generation_id);
-        if self.may_have_expired() {
-            // Its generations may have begun again.
+        if !self.workload.knows_generations(began) {
             return Ok(());
         }
         // A static member that came back has another id, and is the same one.
@@ -294,9 +298,11 @@ impl<E: Env> Member<'_, E> {
             }],
             ..OffsetCommitRequest::default()
         };
+        let sent_at = self.workload.now();
         let answered = self.call(&request).await;
         let code = answered.as_ref().ok().and_then(|it| it.topics.first()?.partitions.first());
         if code.is_some_and(|partition| partition.error_code == 0) {
+            self.workload.group().on_commit_sent_at(partition, sent_at);
             let committed =
                 self.workload.group().on_committed(known, generation, partition, offset);
             self.check(committed);
@@ -348,7 +354,7 @@ impl<E: Env> Member<'_, E> {
         {
             let (index, offset) = (partition.partition_index as u32, partition.committed_offset);
             let fetched = self.workload.group().on_fetched(known, index, offset);
-            if fetched.is_err() {
+            if fetched.is_err() && !self.workload.has_expired(GROUP, index, offset, known) {
                 return Ok(fetched);
             }
         }

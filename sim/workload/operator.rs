@@ -79,6 +79,9 @@ struct Success {
     proof: Proof,
 }
 
+/// The names of its groups begin with this.
+pub const CASE_PREFIX: &str = "case-";
+
 pub async fn run(env: &DynEnv, workload: &Workload, name: &str) {
     workload.wait_for_topics(env).await;
     let clock = env.clock();
@@ -99,7 +102,7 @@ pub async fn run(env: &DynEnv, workload: &Workload, name: &str) {
         }
 
         let case = Case {
-            name: format!("case-{number}"),
+            name: format!("{CASE_PREFIX}{number}"),
             number,
             admin: admin.clone(),
             set_up: set_up.clone(),

@@ -21,7 +21,6 @@ use crate::invariants::Violation;
 use crate::invariants::cases::Rule;
 use crate::invariants::causes::Standing;
 use crate::invariants::tables::{TableChecker, TableReading, WriteOutcome};
-use crate::plan::fault::Fault;
 use crate::plan::tables::{TableAction, TablePlan};
 
 /// Small, so that reading takes several requests.
@@ -81,8 +80,7 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, index: usize)
 
 /// The broker goes by its own clock, which may be a twentieth too fast.
 fn tombstones_stay(workload: &Workload, plan: &TablePlan) -> Option<Duration> {
-    let jumps = |fault: &Fault| matches!(fault, Fault::WallJump { .. });
-    if workload.plan.faults.iter().any(|planned| jumps(&planned.fault)) {
+    if workload.plan.has_wall_jumps() {
         return None;
     }
     let stay_ms = plan.configs.get("delete.retention.ms")?.parse().ok()?;

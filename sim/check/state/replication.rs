@@ -13,6 +13,7 @@
 use super::committed_log::CommittedLog;
 use super::compacted_logs::topic_option;
 use super::image::{self, View};
+use super::replica::Replica;
 use super::{Log, LogState, State, StateChecker, Verdict, broken};
 use crate::check::Invariant::{
     DurableBeforeAck, HighWatermarkNeverFalls, InSyncReplicasComplete, TruncationKeepsCommitted,
@@ -27,6 +28,7 @@ use crate::triggers::Milestone;
 use crate::world::{World, id_of, node_of};
 use ottla::env::probe::Event;
 use ottla::metadata::topic::PartitionRegistration;
+use ottla::protocol::records::batch::Batch;
 use ottla::types::{LeaderEpoch, NodeId, Offset, TopicId, TopicIdPartition};
 use std::collections::BTreeSet;
 
@@ -378,6 +380,16 @@ impl State {
     }
 }
 
+fn read_batches(disk: &NodeDisk, replica: &Replica, from: Offset) -> Option<Vec<Batch>> {
+    disk.with_volume(|volume| {
+        let read = |batch: &image::Batch| {
+            let is_intact = batch.is_in(volume, View::Cache, &replica.dir);
+            batch.whole(volume, View::Cache, &replica.dir).filter(|_| is_intact)
+        };
+        replica.batches.after_offset(from.max(replica.start)).map(read).collect()
+    })
+}
+
 impl StateChecker {
     /// All nodes: the leader of the log, its followers, and then the others.
     pub fn nodes_by_role(&self, plan: &Plan, of: ReplicatedLog) -> Vec<usize> {
@@ -418,19 +430,25 @@ impl StateChecker {
             return None;
         }
 
-        let batches = world.disk(node).with_volume(|volume| {
-            let read = |batch: &image::Batch| {
-                let is_intact = batch.is_in(volume, View::Cache, &replica.dir);
-                batch.whole(volume, View::Cache, &replica.dir).filter(|_| is_intact)
-            };
-            replica.batches.after_offset(from.max(replica.start)).map(read).collect::<Option<_>>()
-        })?;
         Some(ReplicaLog {
-            batches,
+            batches: read_batches(&world.disk(node), replica, from)?,
             end: replica.end,
             high_watermark: replica.high_watermark,
             image,
         })
+    }
+
+    /// The batches of a replica from an offset on. `None` while its files are being replaced.
+    pub fn batches(
+        &self,
+        world: &World,
+        node: usize,
+        (topic, partition): TopicIdPartition,
+        from: Offset,
+    ) -> Option<Vec<Batch>> {
+        let state = self.state.lock().unwrap();
+        let replica = &state.logs.get(&Log { node, topic, partition })?.replica;
+        read_batches(&world.disk(node), replica, from)
     }
 
     /// Whether all partitions go on without this node.

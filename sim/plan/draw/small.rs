@@ -89,6 +89,7 @@ impl Plan {
             store.old_disks = None;
             store.restore.take_if(|_| !plan.wanted.contains(&Feature::Backup));
         }
+        plan.draw_lifetimes();
         plan
     }
 

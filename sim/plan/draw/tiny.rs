@@ -20,7 +20,7 @@ use crate::prng::{Prng, Subsystem};
 const SHARE: f64 = 0.9;
 
 const LASTS_MS: u64 = 5000;
-const PACE: u64 = 4;
+pub(crate) const PACE: u64 = 4;
 
 /// The topics exist after about half a second.
 const RHYTHM: Rhythm = Rhythm { first_at_ms: 800, pause_ms: 1..1800, lasts_ms: 200..2000 };
@@ -134,6 +134,7 @@ impl Plan {
             plan.last_kill = None;
         }
         plan.draw_calm_and_damage();
+        plan.draw_lifetimes();
         plan
     }
 

@@ -52,7 +52,10 @@ impl Nemesis {
         }
 
         let frame = RequestFrame::decode(request.frame.slice(4..)).ok()?;
-        let condition = condition(frame, &|topic| self.may_be_recreated(topic))?;
+        // A partition that has let the producer expire takes the echo for a new batch.
+        let forgets_producers = self.plan.has_leaps() && self.plan.producers_expire();
+        let condition =
+            condition(frame, &|topic| forgets_producers || self.may_be_recreated(topic))?;
         let after_ms_max = *fault.prng.pick(&[10, 1000, 3000, 10_000]);
         let after_ms = fault.prng.between(0..after_ms_max);
         Some(Echo { condition, request: request.clone(), after_ms })
@@ -92,13 +95,13 @@ async fn send(world: World, echo: Received) -> io::Result<()> {
 /// `None` if no broker could tell the echo from a new request.
 fn condition(
     request: RequestFrame,
-    may_be_recreated: &dyn Fn(&TopicProduceData) -> bool,
+    may_forget_batch: &dyn Fn(&TopicProduceData) -> bool,
 ) -> Option<Condition> {
     match request.api {
         ApiKey::Produce => {
             let request: ProduceRequest = request.body().ok()?;
             // A new topic of the same name knows nothing of the batch.
-            let is_known = !request.topic_data.iter().any(may_be_recreated);
+            let is_known = !request.topic_data.iter().any(may_forget_batch);
             (is_known && is_idempotent(request)).then_some(Condition::AfterSuccess)
         }
 

@@ -14,6 +14,7 @@ use crate::check::last_copy::LastCopyChecker;
 use crate::check::latency::LatencyChecker;
 use crate::check::small_files;
 use crate::check::state::StateChecker;
+use crate::expiry;
 use crate::harness::{CauseRecorder, SimHarness};
 use crate::operator::Operator;
 use crate::plan::Plan;
@@ -98,6 +99,8 @@ impl Observers {
                 operator.on_probe(world, workload.plan.seed, node, event);
                 checker.observe(world, node, event);
                 addresses.observe(world, &checker, event);
+                expiry::observe(world, &checker, &workload, node, event)
+                    .unwrap_or_else(|violation| violation.raise());
             }
 
             if let Event::MetadataCommitted { .. } = event {

@@ -18,7 +18,7 @@ use ottla::protocol::wire::Text;
 use ottla::types::cold::ColdCollect;
 
 use super::Member;
-use crate::group_member::{CLASSIC_REBALANCE_MS, GroupMember};
+use crate::group_member::GroupMember;
 
 impl<E: Env> Member<'_, E> {
     pub(super) async fn join_classic(&mut self) -> Result<(), CallError> {
@@ -52,7 +52,7 @@ impl<E: Env> Member<'_, E> {
         let assigned = partitions.map(|&partition| (topic.id, partition as i32)).cold_collect();
         self.epoch = Some(joined.generation_id);
         self.workload.note(self.name, format!("has {assigned:?} in {}", joined.generation_id));
-        self.on_assigned(Some(assigned), sent, CLASSIC_REBALANCE_MS as u64);
+        self.on_assigned(Some(assigned), sent, self.classic_rebalance_ms());
         Ok(())
     }
 }

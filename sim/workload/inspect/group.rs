@@ -36,6 +36,9 @@ pub const GROUP_OPERATIONS: i32 = 0b1101_0100_1000;
 const PROTOCOLS: [&str; 2] = ["first", "second"];
 const PROTOCOL_TYPE: &str = "inspection";
 
+/// The names of its groups begin with this.
+pub const PREFIX: &str = "inspected-";
+
 /// Of a coordinator for groups.
 pub(super) const GROUP: i8 = 0;
 
@@ -109,7 +112,7 @@ impl<E: Env> Inspector<'_, E> {
 
     /// A member's first request is answered with its id, and the second one after the wait for others.
     pub(super) async fn join(&mut self) -> Result<OwnGroup, InspectError> {
-        let id = Text::new(&format!("inspected-{}", self.prng.next_u64()));
+        let id = Text::new(&format!("{PREFIX}{}", self.prng.next_u64()));
         let coordinator = self.coordinator(&id, GROUP).await?;
         let instance = self.random_bool().then(|| Text::new("instance"));
         let mut group = OwnGroup {

@@ -233,7 +233,7 @@ impl<E: Env> Member<'_, E> {
 
     fn on_error(&mut self, code: i16) -> Result<(), CallError> {
         let instance = self.plan.is_static.then_some(&self.processes);
-        let may_expire = self.workload.may_have_checked_expiry();
+        let may_expire = self.workload.may_have_lost_group(&self.model.group, false);
         let has_cause = self.workload.has_cause(code, self.standing, instance, may_expire);
         match ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError) {
             ErrorCode::None
@@ -255,7 +255,7 @@ impl<E: Env> Member<'_, E> {
         if is_full {
             self.workload.application().checker.on_owned(self.name, &self.life.tasks);
         }
-        let sent = Duration::from_nanos(self.workload.now());
+        let sent = self.workload.elapsed();
         let response = self.call(&request).await;
         if request.member_epoch == JOIN {
             self.processes.on_join(&request.member_id, response.as_ref().err());
@@ -299,7 +299,8 @@ impl<E: Env> Member<'_, E> {
             node,
             is_excused,
             sent,
-            answered: Duration::from_nanos(self.workload.now()),
+            answered: self.workload.elapsed(),
+            session: Duration::from_millis(self.workload.plan.session_ms()),
         };
         let verdict = {
             let mut application = self.workload.application();

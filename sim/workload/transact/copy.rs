@@ -39,7 +39,8 @@ pub async fn run<E: Env>(transactor: &mut Transactor<'_, E>, index: usize) {
     let goes_on = plan.transactors.iter().position(|it| it.copies) == Some(index);
     let mut planned = transactor.ours.transactions.iter();
     let mut reader = TopicReader::new(transactor.workload, transactor.name, &from);
-    let mut membership = Membership::new(transactor.ours.group_protocol, &group, &from);
+    let mut membership =
+        Membership::new(transactor.ours.group_protocol, &group, &from, plan.session_ms() as i32);
     let mut knows_position = false;
     loop {
         let is_healed = transactor.workload.is_healed();

@@ -15,6 +15,8 @@ pub struct Circumstances {
     /// Another producer has its transactional id, or an InitProducerId of its own may arrive late.
     pub may_be_fenced: bool,
     pub may_have_timed_out: bool,
+    /// Its transactional id has expired since its last InitProducerId.
+    pub has_expired: bool,
     /// A former coordinator may have decided, from what it knew.
     pub may_be_outdated: bool,
 }
@@ -22,8 +24,9 @@ pub struct Circumstances {
 /// Whether a client goes on after this final error, or has deserved its end. The lists are those of Java's
 /// producer.
 pub fn is_acceptable(api: ApiKey, code: ErrorCode, circumstances: Circumstances) -> bool {
-    let Circumstances { may_be_fenced, may_have_timed_out, may_be_outdated } = circumstances;
-    let has_cause = may_be_fenced || may_have_timed_out || may_be_outdated;
+    let Circumstances { may_be_fenced, may_have_timed_out, has_expired, may_be_outdated } =
+        circumstances;
+    let has_cause = may_be_fenced || may_have_timed_out || has_expired || may_be_outdated;
     let is_fencing = matches!(
         code,
         ErrorCode::ProducerFenced

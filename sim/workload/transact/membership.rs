@@ -22,23 +22,35 @@ use super::PARTITIONS;
 use super::producer::{Recipient, TransactionalProducer};
 use crate::plan::clients::GroupProtocol;
 
-const SESSION_MS: i32 = 6000;
-/// Shorter than many pauses of a loop, so that it is often removed without knowing.
-const REBALANCE_MS: i32 = 1000;
+/// A rebalance is shorter than many pauses of a loop, so that it is often removed without knowing.
+const REBALANCES_PER_SESSION: i32 = 6;
 
 pub struct Membership<'a> {
     /// `None`: the loop assigns all partitions to itself.
     protocol: Option<GroupProtocol>,
     group: &'a str,
     topic: &'a str,
+    session_ms: i32,
     pub committer: Committer,
     pub partitions: BTreeSet<u32>,
 }
 
 impl<'a> Membership<'a> {
-    pub fn new(protocol: Option<GroupProtocol>, group: &'a str, topic: &'a str) -> Membership<'a> {
+    pub fn new(
+        protocol: Option<GroupProtocol>,
+        group: &'a str,
+        topic: &'a str,
+        session_ms: i32,
+    ) -> Membership<'a> {
         let partitions = (0..PARTITIONS).filter(|_| protocol.is_none()).cold_collect();
-        Membership { protocol, group, topic, committer: Committer::administrator(), partitions }
+        Membership {
+            protocol,
+            group,
+            topic,
+            session_ms,
+            committer: Committer::administrator(),
+            partitions,
+        }
     }
 
     /// Joins, or sends a heartbeat. Returns whether others may have had its partitions since the last call.
@@ -88,8 +100,8 @@ impl<'a> Membership<'a> {
         let metadata = encode_subscription(&[self.topic.to_string()]).expect("it is short");
         let request = JoinGroupRequest {
             group_id: Text::new(self.group),
-            session_timeout_ms: SESSION_MS,
-            rebalance_timeout_ms: REBALANCE_MS,
+            session_timeout_ms: self.session_ms,
+            rebalance_timeout_ms: self.session_ms / REBALANCES_PER_SESSION,
             member_id: self.committer.member_id.clone(),
             protocol_type: Text::from("consumer"),
             protocols: vec![JoinGroupRequestProtocol { name: Text::from(RANGE), metadata }],
@@ -139,7 +151,7 @@ impl<'a> Membership<'a> {
             group_id: Text::new(self.group),
             member_id: Text::new(name),
             member_epoch: self.committer.generation.max(0),
-            rebalance_timeout_ms: REBALANCE_MS,
+            rebalance_timeout_ms: self.session_ms / REBALANCES_PER_SESSION,
             subscribed_topic_names: Some(vec![Text::new(self.topic)]),
             topic_partitions: Some(if self.partitions.is_empty() { vec![] } else { vec![owned] }),
             ..ConsumerGroupHeartbeatRequest::default()

@@ -76,6 +76,8 @@ pub struct TransactionalProducer<'a, E: Env> {
     versions_max: BTreeMap<String, i16>,
     /// Another producer may have the same id, or an InitProducerId got no response.
     may_be_fenced: bool,
+    /// When the last InitProducerId was begun.
+    init_at: u64,
     /// When the first request of this transaction was sent.
     begun_at: Option<Duration>,
     /// A real client would not have survived an error since the last `init`.
@@ -136,6 +138,7 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
             timeout_ms,
             versions_max: BTreeMap::new(),
             may_be_fenced: true,
+            init_at: 0,
             begun_at: None,
             is_dead: false,
             has_ended: false,
@@ -193,6 +196,7 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
         self.forget_producer();
         (self.begun_at, self.is_dead) = (None, false);
         self.has_ended = false;
+        self.init_at = self.workload.now();
         let request = InitProducerIdRequest {
             transactional_id: Some(self.id.clone()),
             transaction_timeout_ms: self.timeout_ms,
@@ -517,9 +521,12 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
         let has_moved = has_moved && plan.nodes.len() > 1;
         let open_for = now - self.begun_at.unwrap_or(now);
         let timeout = Duration::from_millis(self.timeout_ms as u64);
+        // Clocks drift with the time of the run, and not with its leaps.
+        let run_time = Duration::from_nanos(self.workload.now());
         let circumstances = Circumstances {
+            has_expired: self.workload.expiries().has_id_expired(&self.id, self.init_at),
             may_be_fenced: self.may_be_fenced,
-            may_have_timed_out: fatal::age_max(plan, open_for, now, has_moved) >= timeout,
+            may_have_timed_out: fatal::age_max(plan, open_for, run_time, has_moved) >= timeout,
             may_be_outdated: match to {
                 Recipient::TransactionCoordinator => {
                     has_moved && coordinator.and_then(|(leader, _)| leader) != Some(from)
@@ -540,7 +547,7 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
     }
 
     fn now(&self) -> Duration {
-        Duration::from_nanos(self.workload.now())
+        self.workload.elapsed()
     }
 
     async fn pause(&self, error: &CallError) {
