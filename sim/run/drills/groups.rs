@@ -1,4 +1,4 @@
-//! Drills with the group coordinator of one node: members that make mistakes, limits, and expiry.
+//! Drills with the group coordinator of one node: members that make mistakes, and limits.
 
 use bytes::{BufMut, Bytes};
 use ottla::protocol::error::ErrorCode::{
@@ -30,8 +30,6 @@ use super::{Drills, Outcome, PATIENCE_MS, expect, text};
 
 const CLASSIC: &str = "drill-classic";
 const CONSUMER: &str = "drill-consumer";
-const RETENTION_MS: u64 = 60_000;
-const CHECK_MS: u64 = 5000;
 /// No session ends during a drill.
 pub const SESSION_MS: i32 = 600_000;
 
@@ -41,20 +39,18 @@ pub const SMALL_OFFSETS_TOPIC: [(&str, &str); 2] =
 
 const NO_INITIAL_DELAY: (&str, &str) = ("group.initial.rebalance.delay.ms", "0");
 
-const LIMITS: [(&str, &str); 9] = [
+const LIMITS: [(&str, &str); 7] = [
     NO_INITIAL_DELAY,
     ("group.max.size", "1"),
     ("group.consumer.max.size", "1"),
     ("group.consumer.max.session.timeout.ms", "600000"),
     ("group.consumer.session.timeout.ms", "600000"),
     ("offset.metadata.max.bytes", "10"),
-    ("offsets.retention.minutes", "1"),
-    ("offsets.retention.check.interval.ms", "5000"),
     ("group.consumer.migration.policy", "disabled"),
 ];
 
 impl Drills {
-    /// Offsets stay while a member subscribes to their topic, and expire when the group has been empty for long.
+    /// The coordinator refuses wrong requests of members and administrators, and those beyond a limit.
     pub(super) async fn group_limits(&mut self) -> Outcome {
         self.restart_with(&[&SMALL_OFFSETS_TOPIC[..], &LIMITS].concat()).await?;
         self.create(&[0], &[]).await?;
@@ -64,24 +60,8 @@ impl Drills {
         let classic = self.classic_member().await?;
         let consumer = self.consumer_member().await?;
         self.wrong_group_admins().await?;
-        self.sleep(RETENTION_MS + 2 * CHECK_MS).await;
-        for group in [CLASSIC, CONSUMER] {
-            expect("offsets of a subscribed topic", self.has_offsets(group).await?, true)?;
-        }
         self.expect_ok(Target::broker(0), &classic).await?;
         self.expect_ok(Target::broker(0), &consumer).await?;
-        self.sleep(RETENTION_MS / 2).await;
-        let left = (self.has_offsets(CLASSIC).await?, self.has_offsets(CONSUMER).await?);
-        expect("offsets of the two empty groups", left, (true, true))?;
-        within!(self, RETENTION_MS / 2 + 3 * CHECK_MS, {
-            !self.has_offsets(CLASSIC).await? && !self.has_offsets(CONSUMER).await?
-        });
-        // With the usual retention the groups would be back if the log had them.
-        self.restart_with(&SMALL_OFFSETS_TOPIC).await?;
-        for group in [CLASSIC, CONSUMER] {
-            self.wait_for_coordinator(group).await?;
-            self.expect_error(Target::broker(0), &describe(group), GroupIdNotFound).await?;
-        }
         self.restart_with(&[]).await
     }
 

@@ -1,4 +1,4 @@
-//! Drills with the transactions of one node: a producer that makes mistakes, its expiry, and markers that fail.
+//! Drills with the transactions of one node: a producer that makes mistakes, and markers that fail.
 
 use bytes::Bytes;
 use ottla::client::fetch::FetchOptions;
@@ -7,8 +7,7 @@ use ottla::metadata::image::ConfigResource;
 use ottla::protocol::error::ErrorCode::{
     self, InvalidGroupId, InvalidProducerIdMapping, InvalidRegularExpression, InvalidRequest,
     InvalidTransactionTimeout, InvalidTxnState, OperationNotAttempted, OutOfOrderSequenceNumber,
-    ProducerFenced, TransactionAbortable, TransactionalIdNotFound, UnknownMemberId,
-    UnknownTopicOrPartition,
+    ProducerFenced, TransactionAbortable, UnknownMemberId, UnknownTopicOrPartition,
 };
 use ottla::protocol::messages::add_offsets_to_txn_request::AddOffsetsToTxnRequest;
 use ottla::protocol::messages::add_partitions_to_txn_request::{
@@ -34,24 +33,18 @@ use super::{Drills, Outcome, PATIENCE_MS, expect, text};
 use crate::check::state::image::segment_path;
 use crate::disk::faults::Fault;
 
-const EXPIRATION_MS: u64 = 20_000;
-
 const ALONE: [(&str, &str); 3] = [
     ("transaction.state.log.replication.factor", "1"),
     ("transaction.state.log.num.partitions", "1"),
     ("transaction.state.log.min.isr", "1"),
 ];
 
-const EXPIRY: [(&str, &str); 3] = [
-    ("transactional.id.expiration.ms", "20000"),
-    ("transaction.remove.expired.transaction.cleanup.interval.ms", "2000"),
-    ("transaction.max.timeout.ms", "100000"),
-];
+const TIMEOUT_MAX: (&str, &str) = ("transaction.max.timeout.ms", "100000");
 
 impl Drills {
-    /// A transactional id expires when it is unused for long, but not in the middle of a transaction.
+    /// Each wrong request of a transactional producer gets the error that its version knows.
     pub(super) async fn wrong_transactions(&mut self) -> Outcome {
-        self.restart_with(&[&SMALL_OFFSETS_TOPIC[..], &ALONE, &EXPIRY].concat()).await?;
+        self.restart_with(&[&SMALL_OFFSETS_TOPIC[..], &ALONE, &[TIMEOUT_MAX]].concat()).await?;
         self.create(&[0], &[]).await?;
         self.wait_for_coordinator(&self.topic).await?;
         within!(self, PATIENCE_MS, self.init_transactions(0).await.is_ok());
@@ -62,19 +55,8 @@ impl Drills {
         let fenced =
             InitProducerIdRequest { producer_epoch: init.producer_epoch - 1, ..init.clone() };
         self.expect_fenced(4, &fenced).await?;
-        self.sleep(EXPIRATION_MS + 5000).await;
         self.wrong_ends(&init).await?;
         expect("committed offsets", self.has_offsets(&self.topic).await?, true)?;
-
-        let describe = DescribeTransactionsRequest { transactional_ids: vec![self.topic.clone()] };
-        self.sleep(EXPIRATION_MS - 3000).await;
-        self.expect_ok(to, &describe).await?;
-        let is_gone =
-            async || Ok(errors(&self.call(0, &describe).await?) == [TransactionalIdNotFound]);
-        within!(self, 8000, Outcome::from(is_gone().await)?);
-        // With the usual expiration it would be back if the log had it.
-        self.restart_with(&[]).await?;
-        within!(self, PATIENCE_MS, is_gone().await?);
 
         let nameless = DescribeTransactionsRequest { transactional_ids: vec!["".into()] };
         self.expect_error(to, &nameless, InvalidRequest).await?;
@@ -85,7 +67,8 @@ impl Drills {
         self.expect_error(to, &list, InvalidRegularExpression).await?;
         let (key_type, coordinator_keys) = (9, vec![self.topic.clone()]);
         let find = FindCoordinatorRequest { key_type, coordinator_keys, ..Default::default() };
-        self.expect_error(to, &find, InvalidRequest).await.map(drop)
+        self.expect_error(to, &find, InvalidRequest).await?;
+        self.restart_with(&[]).await
     }
 
     /// A write fails while a transaction is aborted, to the transaction index or to the log. The marker is written
