@@ -377,7 +377,8 @@ fn check_durable(disk: &NodeDisk, log: Log, replica: &mut Replica, end: Offset) 
 
 fn check_indexes(disk: &NodeDisk, log: Log, replica: &mut Replica) -> Verdict {
     // A failed sync may garble any page that was not synced. The next start writes these anew.
-    if disk.has_failed_sync() {
+    // A start does not complete the indexes of a damaged segment. Its repair does.
+    if disk.has_failed_sync() || replica.is_under_repair {
         return Ok(());
     }
     let (batches, dir) = (&replica.batches, &replica.dir);
@@ -452,6 +453,7 @@ impl State {
             _ => match event.log() {
                 Some((topic, partition)) => {
                     let log = Log { node, topic, partition };
+                    self.follow_repairs(disk, log)?;
                     self.check_log(disk, log, event)
                         .map_err(|broken| as_metadata_violation(log, broken))
                 }
@@ -470,8 +472,6 @@ impl State {
 
     fn check_log(&mut self, disk: &NodeDisk, log: Log, event: &Event) -> Verdict {
         let now = self.now;
-        self.follow_repairs(disk, log)?;
-        let is_swapping = self.is_swapping_repair(disk, log);
         if let Event::LogOpened { .. } = event {
             self.forget_if_returned(log);
             return self.recovered(disk, log, event);
@@ -516,9 +516,7 @@ impl State {
             Event::OutOfOrderSequence { sent, .. } => sequences.on_refused(log, sent)?,
             Event::ProducersChecked { producers, .. } => {
                 sequences.on_producers(log, producers, &replica.batches)?;
-                if !is_swapping {
-                    check_indexes(disk, log, replica)?;
-                }
+                check_indexes(disk, log, replica)?;
             }
             Event::Durable { end, .. } => check_durable(disk, log, replica, *end)?,
             Event::Acknowledged { base, end, acks, .. } => {

@@ -15,6 +15,7 @@ use ottla::env::probe::Event;
 use ottla::types::cold::ColdCollect;
 use ottla::types::{Offset, TopicId};
 
+use super::background::cleaned_end;
 use super::cleaning::CleanedSegment;
 use super::committed_log::CommittedLog;
 use super::compacted_logs::topic_option;
@@ -62,10 +63,15 @@ impl StateChecker {
         }
 
         let (log, batches) = choices.get(prng.index(choices.len().max(1)))?;
-        let batch = prng.pick(batches);
+        let replica = &mut state.logs.get_mut(log)?.replica;
+
+        // The other replicas may compact a dirty batch before this one notices its damage.
+        let dirty_from = disk.with_volume(|volume| cleaned_end(volume, replica));
+        let dirty = &batches[batches.partition_point(|batch| batch.base < dirty_from)..];
+        let is_aimed = !dirty.is_empty() && prng.happens(PREFERS_COMPACTED);
+        let batch = prng.pick(if is_aimed { dirty } else { batches });
         let flip = Flip { at: prng.between(batch.records()), bit: prng.index(8) as u8 };
 
-        let replica = &mut state.logs.get_mut(log)?.replica;
         let path = segment_path(&replica.dir, batch.segment);
         disk.flip_bit(&path, batch.position + flip.at, flip.bit);
         replica.batches.on_flipped(batch.base, flip);
@@ -112,6 +118,20 @@ impl State {
 
     /// To be called before the other checkers look at the files of a log.
     pub(super) fn follow_repairs(&mut self, disk: &NodeDisk, log: Log) -> Verdict {
+        if !self.flipped.contains_key(&log) {
+            return Ok(());
+        }
+        self.read_new_segments(disk, log)?;
+
+        let is_under_repair =
+            self.is_swapping_repair(disk, log) || self.damaged_batch(disk, log).is_some();
+        if let Some(known) = self.logs.get_mut(&log) {
+            known.replica.is_under_repair = is_under_repair;
+        }
+        Ok(())
+    }
+
+    fn read_new_segments(&mut self, disk: &NodeDisk, log: Log) -> Verdict {
         let Some((files, known)) = self.flipped.get_mut(&log).zip(self.logs.get_mut(&log)) else {
             return Ok(());
         };
@@ -234,6 +254,9 @@ fn check_repaired(
     let wrong = |what: String| {
         broken(CommittedNeverChanges, format!("{log} has a new segment {segment}, which {what}"))
     };
+
+    // After a truncation a segment may begin again, with a batch whose probe is still to come.
+    found.retain(|batch| batch.base < replica.end);
 
     let mut end = segment;
     for batch in found.iter().filter(|batch| batch.end > replica.latest_start()) {

@@ -50,6 +50,8 @@ pub struct Replica {
     pub compared_end: Offset,
     /// The indexes of the segments below were checked, and have had no reason to change since.
     pub indexes_checked_end: Offset,
+    /// A batch has a flipped bit, or the repair has yet to put all its files in place.
+    pub is_under_repair: bool,
     /// It copied records of another replica.
     pub has_followed: bool,
     /// The latest one that the replica knows of.
@@ -81,6 +83,7 @@ impl Replica {
             compared_end: Offset(0),
             indexes_checked_end: Offset(0),
             truncations: 0,
+            is_under_repair: false,
             has_followed: false,
             leader_epoch: LeaderEpoch(-1),
             losses: 0,

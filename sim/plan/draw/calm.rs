@@ -18,6 +18,7 @@ const WITH_MISSTEPS: f64 = 0.4;
 
 /// Of the clusters in which an intact copy is sure to stay.
 const WITH_FLIPS: f64 = 0.35;
+const TABLES_WITH_FLIPS: f64 = 0.7;
 const FLIPS_MAX: u64 = 8;
 
 const MIN_ISR: &str = "min.insync.replicas";
@@ -57,7 +58,8 @@ impl Plan {
     }
 
     fn draw_flips(&mut self, prng: &mut Prng) {
-        if !self.keeps_intact_copies() || !prng.happens(WITH_FLIPS) {
+        let share = if self.tables.is_empty() { WITH_FLIPS } else { TABLES_WITH_FLIPS };
+        if !self.keeps_intact_copies() || !prng.happens(share) {
             return;
         }
 
