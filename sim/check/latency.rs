@@ -21,6 +21,8 @@ pub struct LatencyChecker {
     /// The end of the oldest append that is not committed, and its time. A log is here after its first commit,
     /// which also waits until the followers have heard of the partition.
     logs: Mutex<BTreeMap<TopicIdPartition, Option<(Offset, Duration)>>>,
+    /// Where each log has started. A high watermark there commits nothing.
+    starts: Mutex<BTreeMap<TopicIdPartition, Offset>>,
 }
 
 impl LatencyChecker {
@@ -36,18 +38,26 @@ impl LatencyChecker {
             && link.bytes_per_second >= 1 << 23;
         let applies = is_fast || plan.nodes.len() == 1;
         let until_ms = if applies { changes.fold(plan.lasts_ms, u64::min) } else { 0 };
-        LatencyChecker { healthy_until: Duration::from_millis(until_ms), logs: Mutex::default() }
+        LatencyChecker {
+            healthy_until: Duration::from_millis(until_ms),
+            logs: Mutex::default(),
+            starts: Mutex::default(),
+        }
     }
 
     pub fn observe(&self, now: Duration, event: &Event) -> Result<(), Violation> {
         let Some(log) = event.log().filter(|_| now < self.healthy_until) else { return Ok(()) };
         let mut logs = self.logs.lock().unwrap();
+        let mut starts = self.starts.lock().unwrap();
         match *event {
+            Event::LogOpened { start, .. } => {
+                starts.entry(log).or_insert(start);
+            }
             Event::Appended { end, .. } => {
                 logs.entry(log).and_modify(|oldest| *oldest = oldest.or(Some((end, now))));
             }
             Event::HighWatermark { offset, .. } | Event::MetadataCommitted { offset, .. }
-                if offset > Offset(0) =>
+                if offset > starts.get(&log).copied().unwrap_or_default() =>
             {
                 let committed = logs.entry(log).or_default().take_if(|(end, _)| *end <= offset);
                 if let Some((end, at)) = committed.filter(|(_, at)| now - *at > COMMIT_MAX) {

@@ -15,7 +15,7 @@
 
 use ottla_sim_invariants::{Invariant, Violation, cases, causes, coordinators, partition_changes};
 use ottla_sim_plan as plan;
-use ottla_sim_world::{disk, fields, prng, store, trace, triggers, world};
+use ottla_sim_world::{disk, fields, first_values, prng, store, trace, triggers, world};
 
 use crate as check;
 
@@ -33,3 +33,4 @@ pub mod progress;
 pub mod small_files;
 pub mod state;
 pub mod stored_records;
+pub mod strays;

@@ -39,6 +39,7 @@ use crate::budget::Copies;
 use crate::check::state::stored::StoredLogs;
 use crate::disk::NodeDisk;
 use crate::disk::volume::Volume;
+use crate::first_values::FirstValues;
 use crate::plan::{DATA_DIR, Plan, SECOND_DIR};
 use crate::triggers::{Milestone, Window};
 use crate::world::World;
@@ -111,6 +112,7 @@ struct State {
     rolled_back: BTreeMap<Log, Offset>,
     /// The only node that does not sync, if there is such a one.
     relaxed_node: Option<usize>,
+    first_values: FirstValues,
     /// One for each partition, whichever nodes hold it.
     committed_logs: BTreeMap<TopicIdPartition, CommittedLog>,
     compacted: CompactedLogs,
@@ -150,6 +152,7 @@ impl StateChecker {
         let state = State {
             metadata: Metadata::of(plan),
             relaxed_node: plan.relaxed_node(),
+            first_values: plan.first_values.clone(),
             voters: plan.controllers().cold_collect(),
             nodes: plan.nodes.len(),
             compacted: CompactedLogs::of(plan),
@@ -599,6 +602,13 @@ impl State {
             self.process_started(disk, log.node, dir, *start)?;
         }
         self.forget_previous_logs(log, dir);
+
+        // An old log is as if records had been committed up to its first offset, and then deleted.
+        let first =
+            self.first_values.offset(&dir.file_name().unwrap_or_default().to_string_lossy());
+        self.log_state(log).replica.on_start_of_others(first);
+        self.committed_log(log).on_high_watermark(first);
+
         let LogState { replica, sequences, segments } = self.log_state(log);
         segments.on_recovered();
         let acked_end = replica.acked_end();

@@ -428,6 +428,7 @@ impl Plan {
                 sizes.iter().max().copied().unwrap_or(BATCH_BYTES_MAX)
             },
             producers_expire: self.producers_expire(),
+            first_offset: self.first_values.offset(&self.topics[topic].name).0,
         }
     }
 

@@ -19,6 +19,7 @@ use crate::world::{Hardware, Kill};
 use ottla::types::cold::ColdCollect;
 
 mod addresses;
+mod age;
 mod calm;
 mod cleanup;
 mod clients;
@@ -129,7 +130,8 @@ impl Plan {
     pub fn draw_with(seed: u64, lasts_ms: u64, nodes: Option<usize>, with: &[Feature]) -> Plan {
         let is_free = nodes.is_none() && with.is_empty();
         if is_free && Plan::is_tiny_world(seed, lasts_ms) {
-            return Plan::draw_tiny_world(seed);
+            return Plan::draw_short_without_budget(seed)
+                .unwrap_or_else(|| Plan::draw_tiny_world(seed));
         }
         if is_free && Plan::is_small_world(seed, lasts_ms) {
             return match Plan::is_small_without_budget(seed, lasts_ms) {
@@ -289,6 +291,7 @@ impl Plan {
             options,
             has_default_safeguards: false,
             bounds: BTreeMap::new(),
+            first_values: Default::default(),
             offload_ms: 0,
             link: link(configuration),
             device: Default::default(),
@@ -318,6 +321,7 @@ impl Plan {
             operations: vec![],
             has_proxy: false,
             has_no_budget: false,
+            has_last_resort: false,
             faults: vec![],
             core: vec![],
             calm_ms: None,

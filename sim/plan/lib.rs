@@ -39,6 +39,10 @@
 //!   these.
 //! - 1 in 16: no faults, and many drills.
 //!
+//! Tiny and small worlds may be old (`plan/draw/age.rs`). In half of them offsets, epochs and
+//! producer ids start just below a limit of 16 or 32 bits. In a quarter, files take up to minutes
+//! to remove. One tiny seed in 31 draws a short plan without a budget instead.
+//!
 //! Numbers and switches are also drawn from the broker's table of options (`plan/draw/options.rs`).
 //! A small world gets values that no client may notice. In a plan without a budget, one broker gets
 //! 0, -1 and the ends of each range. That file lists the options that are left out, with the
@@ -83,7 +87,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ottla::controller::topics::check_name;
 use ottla::types::bound::Bound;
-use ottla_sim_world::{disk, fields, history, net, prng, triggers, world};
+use ottla_sim_world::{disk, fields, first_values, history, net, prng, triggers, world};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -99,6 +103,7 @@ use crate as plan;
 use crate::disk::DiskLatency;
 use crate::disk::device::Device;
 use crate::fields::Watch;
+use crate::first_values::FirstValues;
 use crate::net::link::Link;
 use crate::world::{Hardware, Kill};
 
@@ -161,6 +166,8 @@ pub struct Plan {
     /// Of all nodes. The others are as in production.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub bounds: BTreeMap<Bound, usize>,
+    #[serde(default, skip_serializing_if = "FirstValues::is_usual")]
+    pub first_values: FirstValues,
     /// During the faults, work on another thread takes up to this time more.
     #[serde(default)]
     pub offload_ms: u64,
@@ -217,6 +224,9 @@ pub struct Plan {
     /// Faults may destroy every copy of a record, so the run is checked for safety alone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_no_budget: bool,
+    /// After a run without a budget, an operator holds unclean elections where no leader is left.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_last_resort: bool,
     /// In the order of `at_ms`.
     pub faults: Vec<PlannedFault>,
     /// Controllers lose their votes. If there are any, the voters are in the metadata log, and a controller

@@ -52,6 +52,7 @@ pub async fn run(env: SimEnv, plan: &Plan, host: usize, is_replaced: bool) -> Re
     let start = settings(plan, host)?;
     let env = env
         .with_first_release((!plan.has_newest_features()).then_some("4.1"))
+        .with_first_values(plan.first_values.clone())
         .with_bounds(plan.bounds.clone())
         .with_slow_threads(
             Duration::from_millis(plan.offload_ms),

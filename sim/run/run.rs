@@ -52,6 +52,7 @@ mod calm_stretch;
 mod damaged_objects;
 mod history_watch;
 mod hooks;
+mod last_resort;
 mod no_budget;
 
 /// Once healed, everything that was begun must end within this.

@@ -255,6 +255,8 @@ impl<'a, E: Env> ConsumerClient<'a, E> {
         let options = self.options();
         let Fetching { session, checker: told } = self.fetching.entry(node).or_default();
         let mut request = session.request(&[wanted, &self.deleted].concat(), &options);
+        request.session_epoch =
+            self.workload.plan.first_values.epoch_in_session(request.session_epoch);
         request.rack_id = self.ours.rack.as_deref().map(Text::new).unwrap_or_default();
         // In a cluster the broker may not have heard of the deletion.
         let heard_of = self.deleted.iter().filter(|_| self.workload.plan.nodes.len() == 1);

@@ -14,7 +14,7 @@ use ottla::env::{Env, ReaderOf, WriterOf};
 use ottla::protocol::frame::encode_request;
 use ottla::protocol::wire::writer::Writer;
 use ottla::protocol::wire::{Request, Text};
-use ottla::types::{LeaderEpoch, Offset};
+use ottla::types::LeaderEpoch;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
 use super::Workload;
@@ -206,7 +206,7 @@ fn fetch_frame(workload: &Workload, options: &FetchOptions) -> io::Result<Bytes>
                 name,
                 topic_id,
                 partition,
-                fetch_offset: Offset(0),
+                fetch_offset: workload.plan.first_values.offset(&topic.name),
                 leader_epoch: LeaderEpoch(-1),
                 last_fetched_epoch: None,
             });

@@ -96,7 +96,7 @@ use ottla::metadata::image::MetadataImage;
 use ottla::types::{LeaderEpoch, NodeId, Offset, TopicId, TopicIdPartition};
 use ottla_sim_invariants as invariants;
 use ottla_sim_plan as plan;
-use ottla_sim_world::{history, net, prng, world};
+use ottla_sim_world::{first_values, history, net, prng, world};
 
 use self::transact::read::Visibility;
 use crate as workload;

@@ -280,7 +280,8 @@ impl<E: Env> Operator<'_, E> {
     }
 
     fn committed_end(&self, topic: &Topic, index: u32) -> i64 {
-        self.workload.queue().committed_end((topic.id, index as i32))
+        let first = self.workload.plan.first_values.offset(&topic.name);
+        self.workload.queue().committed_end((topic.id, index as i32)).max(first.0)
     }
 
     /// Writes a record to each partition, and waits until the group has stored that it is done with it.

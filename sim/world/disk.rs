@@ -40,6 +40,7 @@ pub mod image;
 pub mod lock;
 pub mod power_loss;
 pub mod removals;
+mod sizes;
 mod steps;
 pub mod tree;
 pub mod volume;
@@ -378,15 +379,6 @@ impl NodeDisk {
     }
 }
 
-impl State {
-    /// How long a call that waits for the device takes.
-    fn device_wait(&mut self, now: Duration, micros: fn(&DiskLatency) -> &Range<u64>) -> Duration {
-        let drawn = self.prng.between(micros(&self.latency).clone());
-        let work = Duration::from_micros(drawn) * self.latency.slowness;
-        self.stalled_until.saturating_sub(now) + work
-    }
-}
-
 /// The disk as one process sees it.
 #[derive(Clone)]
 pub struct SimDisk {
@@ -514,6 +506,10 @@ impl Disk for SimDisk {
         self.add_to_step("remove", path);
         self.names_changed(path);
         Ok(())
+    }
+
+    async fn remove_large(&self, path: &Path) -> io::Result<()> {
+        self.remove_in_turn(path).await
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -710,6 +706,8 @@ impl File for SimFile {
     async fn read_at(&self, at: u64, len_max: u32) -> io::Result<Bytes> {
         self.disk().wait_while_stalled(StalledCalls::Reads, &self.handle.path).await?;
         self.disk().wait_for_bulk().await?;
+        let bytes = self.len()?.saturating_sub(at).min(len_max.into());
+        self.disk().wait_for_transfer(&self.handle.path, bytes).await;
         let mut state = self.disk().state_if_alive()?;
         let State { volume, faults, .. } = &mut *state;
         self.disk().fail_if_armed(faults, Fault::FailRead, &self.handle.path)?;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use madsim::runtime::NodeHandle;
 use madsim::task::AbortHandle;
+use ottla::env::counter::Counter;
 use ottla::env::store::{Store, StoreError, StoreOptions};
 use ottla::env::{Env, Task, probe};
 use ottla::types::bound::{Bound, Branch};
@@ -15,6 +16,7 @@ use tokio::sync::oneshot;
 
 use crate::clock::SimClock;
 use crate::disk::SimDisk;
+use crate::first_values::FirstValues;
 use crate::lateness::Lateness;
 use crate::net::SimNet;
 use crate::prng::Prng;
@@ -32,6 +34,7 @@ pub struct SimEnv {
     process: Arc<Process>,
     /// By transactional id. Others begin at 0.
     first_epochs: Arc<BTreeMap<String, i16>>,
+    first_values: Arc<FirstValues>,
     first_release: Option<&'static str>,
     bounds: Arc<BTreeMap<Bound, usize>>,
     slow_threads: SlowThreads,
@@ -97,6 +100,7 @@ impl SimEnv {
         SimEnv {
             process: Arc::new(process),
             first_epochs: Arc::default(),
+            first_values: Arc::default(),
             first_release: None,
             bounds: Arc::default(),
             slow_threads: SlowThreads::default(),
@@ -113,6 +117,10 @@ impl SimEnv {
 
     pub fn with_first_release(self, first_release: Option<&'static str>) -> SimEnv {
         SimEnv { first_release, ..self }
+    }
+
+    pub fn with_first_values(self, first_values: FirstValues) -> SimEnv {
+        SimEnv { first_values: Arc::new(first_values), ..self }
     }
 
     pub fn with_first_epochs(self, first_epochs: BTreeMap<String, i16>) -> SimEnv {
@@ -170,6 +178,10 @@ impl Env for SimEnv {
 
     fn first_release(&self) -> Option<&str> {
         self.first_release
+    }
+
+    fn first_value(&self, counter: Counter<'_>) -> i64 {
+        self.first_values.of(counter)
     }
 
     fn first_producer_epoch(&self, transactional_id: &str) -> i16 {

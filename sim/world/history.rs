@@ -319,6 +319,9 @@ pub struct Expected {
     pub batch_bytes_max: u32,
     /// The broker may forget idempotent producers in the course of the history.
     pub producers_expire: bool,
+    /// The offset at which a new log starts.
+    #[serde(default)]
+    pub first_offset: i64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -491,6 +494,7 @@ mod tests {
             batch_bytes_taken: 1000,
             batch_bytes_max: 1_048_588,
             producers_expire: false,
+            first_offset: 0,
         };
         let configs = BTreeMap::from([("retention.ms".to_string(), "1000".to_string())]);
         let changes = BTreeMap::from([("retention.ms".to_string(), None)]);

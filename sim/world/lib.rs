@@ -16,6 +16,7 @@
 //!   names need a sync of their directory; a power loss keeps, loses, tears or garbles each
 //!   unsynced sector, in order or not; a failed sync leaves clean pages. Errors, a full disk, too
 //!   few open files, stalls, rot, bad sectors.
+//!   Files may stand for large ones, whose removals queue for minutes (`disk/sizes.rs`).
 //! - `net.rs`, `net/`: Connections with windows, latency, bandwidth; short and split reads and
 //!   writes; cuts one way with TCP's retries; hanging connects; a crash ends a connection, a power
 //!   loss is silent.
@@ -46,6 +47,7 @@ pub mod clock;
 pub mod disk;
 pub mod env;
 pub mod fields;
+pub mod first_values;
 pub mod history;
 pub mod lateness;
 pub mod net;

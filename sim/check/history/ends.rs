@@ -157,7 +157,9 @@ impl EndChecker<'_> {
     fn check_deletions_have_reason(&self, starts: &[ReportedOffset]) -> Result<(), Violation> {
         let Some(farthest) = starts.iter().max_by_key(|told| told.offset) else { return Ok(()) };
         let expected = self.tables.expected(self.log);
-        if farthest.offset == 0 || expected.is_some_and(|expected| expected.retention) {
+        if farthest.offset == self.tables.first_offset(self.log)
+            || expected.is_some_and(|expected| expected.retention)
+        {
             return Ok(());
         }
         let name = history::topic_name(self.log.topic);

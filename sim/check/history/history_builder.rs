@@ -38,6 +38,7 @@ impl HistoryBuilder {
             batch_bytes_taken: 1000,
             batch_bytes_max: 2000,
             producers_expire: false,
+            first_offset: 0,
         };
         change(&mut expected);
         let story = HistoryBuilder {

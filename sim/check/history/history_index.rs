@@ -244,7 +244,7 @@ impl<'a> HistoryIndex<'a> {
             HistoryEvent::Bounds { start, .. } => Some(start),
             _ => None,
         };
-        let farthest = log.entries.iter().filter_map(told).max().unwrap_or(0);
+        let farthest = log.entries.iter().filter_map(told).fold(self.first_offset(log), i64::max);
         let expected = self.expected(log);
         let stays = expected.is_some_and(|it| !it.retention && !it.records_deleted);
         (log.bounds.is_some() || stays).then_some(farthest)
@@ -291,6 +291,11 @@ impl<'a> HistoryIndex<'a> {
 
     pub fn expected(&self, log: &Log) -> Option<&'a Expected> {
         self.expected_of(history::topic_name(log.topic))
+    }
+
+    /// The offset at which the log has started.
+    pub fn first_offset(&self, log: &Log) -> i64 {
+        self.expected(log).map_or(0, |expected| expected.first_offset)
     }
 
     pub fn expected_of(&self, name: &str) -> Option<&'a Expected> {

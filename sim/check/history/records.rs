@@ -244,7 +244,7 @@ impl RecordChecker<'_> {
         let (start, end) = self.log.bounds.unwrap_or((i64::MAX, i64::MAX));
         let told = batch.resolved.map_or(String::new(), |place| self.tables.describe_entry(place));
         let Some(base) = base else {
-            if copies.is_empty() && start == 0 {
+            if copies.is_empty() && start == self.tables.first_offset(self.log) {
                 return self.fail(
                     AcknowledgedNeverLost,
                     format!("{batch} was acknowledged and is gone:\n{told}"),

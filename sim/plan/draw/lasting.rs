@@ -54,8 +54,11 @@ impl Plan {
             return;
         }
         self.drills.clear();
-        self.device =
-            Device { write_micros: prng.between(1..100) as u32, lacks_syncfs: prng.happens(0.5) };
+        self.device = Device {
+            write_micros: prng.between(1..100) as u32,
+            lacks_syncfs: prng.happens(0.5),
+            ..self.device
+        };
         for name in ["broker.silence.timeout.ms", "log.dir.impaired.ms"] {
             self.options.insert(name.into(), "2000".into());
         }

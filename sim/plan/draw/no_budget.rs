@@ -15,7 +15,8 @@
 //! and their segments must stay listed.
 //!
 //! Nothing has to be served after that. The run fails if a last copy is destroyed, a broker panics,
-//! or a consumer gets a record that nobody sent.
+//! or a consumer gets a record that nobody sent. It also fails if an unclean election is refused for
+//! a partition without a leader that has a replica on a running broker.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -40,6 +41,10 @@ use crate::world::Kill;
 const NO_BUDGET_EVERY: u64 = 8;
 /// So does one in so many seeds of a small world.
 const SMALL_WITHOUT_BUDGET_EVERY: u64 = 7;
+
+/// And one in so many seeds of a tiny world, with time for one round of faults.
+const TINY_WITHOUT_BUDGET_EVERY: u64 = 31;
+const SHORT_MS: u64 = 9000;
 
 /// Node 0 is the only controller. It keeps its disk, because the checkers read the metadata there.
 const BROKERS: Range<usize> = 1..4;
@@ -96,10 +101,17 @@ impl Plan {
         seed % SMALL_WITHOUT_BUDGET_EVERY == 3 && lasts_ms > 2 * CALM_MS
     }
 
+    /// `None` if the seed keeps its tiny world.
+    pub(super) fn draw_short_without_budget(seed: u64) -> Option<Plan> {
+        let draw = || Plan { is_small: true, ..Plan::draw_without_budget(seed, SHORT_MS) };
+        (seed % TINY_WITHOUT_BUDGET_EVERY == 7).then(draw)
+    }
+
     pub fn draw_without_budget(seed: u64, lasts_ms: u64) -> Plan {
         let stream = |number| Prng::stream(seed, Subsystem::Plan, 230, number);
         let mut plan = Plan::draw_nodes(seed, lasts_ms, BROKERS.end, &mut stream(0));
         plan.has_no_budget = true;
+        plan.has_last_resort = true;
         plan.draw_small_cluster(&mut stream(1));
         plan.draw_small_workload(&mut stream(2));
 

@@ -90,6 +90,7 @@ impl Plan {
             store.restore.take_if(|_| !plan.wanted.contains(&Feature::Backup));
         }
         plan.draw_lifetimes();
+        plan.draw_age();
         plan
     }
 

@@ -135,6 +135,7 @@ impl Plan {
         }
         plan.draw_calm_and_damage();
         plan.draw_lifetimes();
+        plan.draw_age();
         plan
     }
 

@@ -14,6 +14,7 @@ use crate::check::last_copy::LastCopyChecker;
 use crate::check::latency::LatencyChecker;
 use crate::check::small_files;
 use crate::check::state::StateChecker;
+use crate::check::strays::StrayChecker;
 use crate::expiry;
 use crate::harness::{CauseRecorder, SimHarness};
 use crate::operator::Operator;
@@ -75,6 +76,7 @@ impl Observers {
         let Observers { workload, budget, checker, last_copy, operator, history_watch } = self;
         let damage = DamageChecker::new(budget.clone());
         let syncs = FailedSyncChecker::default();
+        let strays = StrayChecker::default();
         let latency = LatencyChecker::of(&workload.plan);
         let addresses = AddressChecker::of(&workload.plan);
         let causes = (workload.plan.nodes.len() > 1).then(CauseRecorder::default);
@@ -101,11 +103,13 @@ impl Observers {
                 addresses.observe(world, &checker, event);
                 expiry::observe(world, &checker, &workload, node, event)
                     .unwrap_or_else(|violation| violation.raise());
+                strays.observe(world, node, event).unwrap_or_else(|violation| violation.raise());
             }
 
             if let Event::MetadataCommitted { .. } = event {
                 // The state checker does not follow a metadata log that was damaged.
                 last_copy.on_image(if is_damaged { Arc::default() } else { checker.image() });
+                strays.on_image(checker.image());
                 if workload.plan.drains_brokers() {
                     operator.restart_unregistered(world, &workload.plan, &checker.image());
                 }

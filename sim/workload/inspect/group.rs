@@ -157,7 +157,8 @@ impl<E: Env> Inspector<'_, E> {
         if group.instance.is_none() {
             expect_equal("id of the member", &group.member, &request.member_id)?;
         }
-        expect_equal("generation", answer.generation_id, 1)?;
+        let first_generation = self.workload.plan.first_values.group_epoch + 1;
+        expect_equal("generation", answer.generation_id, first_generation)?;
         expect_equal("leader of the group", &answer.leader, &group.member)?;
         expect_equal("the leader assigns", answer.skip_assignment, false)?;
         let protocol = (answer.protocol_type.as_deref(), answer.protocol_name.as_deref());

@@ -301,7 +301,8 @@ impl<E: Env> Inspector<'_, E> {
         let known = Vec::from_iter(is_leader.then_some((1, true)));
         expect_equal("records that are refused", errors.collect::<Vec<_>>(), known)?;
         let current = (got.current_leader.leader_id, got.current_leader.leader_epoch);
-        let known = if is_leader { (-1, -1) } else { (leader, 0) };
+        let first_epoch = self.workload.plan.first_values.leader_epoch;
+        let known = if is_leader { (-1, -1) } else { (leader, first_epoch) };
         expect_equal("current leader", current, known)?;
         let known = if is_leader { vec![] } else { vec![self.endpoint(leader)] };
         expect_equal("where the leader is", endpoints, known)

@@ -112,6 +112,11 @@ impl Log {
         Log { epochs: vec![(leader_epoch, 0)], ..Log::default() }
     }
 
+    /// The log of a new partition, before its leader epoch is known.
+    pub fn starting_at(start: i64) -> Log {
+        Log { start, end: start, compared_to: start, epochs: vec![(0, start)], ..Log::default() }
+    }
+
     pub fn leader_epoch(&self) -> i32 {
         self.epochs.last().expect("it has a leader").0
     }

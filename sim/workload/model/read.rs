@@ -193,10 +193,11 @@ impl<E: Env> ModelClient<'_, E> {
         let ask = |partition: &i32| {
             let unknown = Log::new(0);
             let log = topic.log(*partition).unwrap_or(&unknown);
+            let first = self.workload.plan.first_values.leader_epoch.min(log.leader_epoch()) as u64;
             OffsetForLeaderPartition {
                 partition: *partition,
                 current_leader_epoch: some_epoch(log, prng),
-                leader_epoch: prng.between(0..log.leader_epoch() as u64 + 3) as i32 - 1,
+                leader_epoch: prng.between(first..log.leader_epoch() as u64 + 3) as i32 - 1,
             }
         };
         let partitions: Vec<_> = partitions.iter().map(ask).collect();

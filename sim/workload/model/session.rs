@@ -9,6 +9,7 @@ use ottla::protocol::messages::fetch_response::{FetchResponse, PartitionData};
 use super::call::{Failure, check_codes, compare};
 use super::read::{answer_topic, endpoints, expected, fetch_topic, records_match};
 use super::{ModelClient, Topic};
+use crate::first_values::FirstValues;
 use crate::prng::Prng;
 
 const BYTES_MAX: i32 = 1 << 20;
@@ -19,7 +20,9 @@ const LONG_WAIT_MS: i32 = 4000;
 pub struct Session {
     id: i32,
     /// Of the next request.
+    /// As a session counts that starts at 0. `first_values` makes the epoch of a request from it.
     epoch: i32,
+    first_values: FirstValues,
     version: i16,
     /// In the order in which they are served.
     members: Vec<Member>,
@@ -51,7 +54,7 @@ impl Session {
             min_bytes: 1,
             max_bytes: BYTES_MAX,
             session_id: self.id,
-            session_epoch: self.epoch,
+            session_epoch: self.first_values.epoch_in_session(self.epoch),
             topics: if changed.partitions.is_empty() { vec![] } else { vec![changed] },
             forgotten_topics_data: if forgotten.partitions.is_empty() {
                 vec![]
@@ -102,7 +105,8 @@ impl<E: Env> ModelClient<'_, E> {
 
     async fn open_session(&mut self, prng: &mut Prng) -> Result<(), Failure> {
         let version = prng.between(7..19) as i16;
-        let mut session = Session { id: 0, epoch: 0, version, members: vec![] };
+        let first_values = self.workload.plan.first_values.clone();
+        let mut session = Session { id: 0, epoch: 0, first_values, version, members: vec![] };
         let partitions = self.some_partitions(prng);
         let targets: Vec<_> = partitions.iter().map(|at| self.target(*at, version, prng)).collect();
         targets.iter().for_each(|target| session.set(target.clone()));

@@ -109,7 +109,7 @@ impl<E: Env> ModelClient<'_, E> {
             let wanted = CreateTopicsResponse { topics: vec![wanted], throttle_time_ms: 0 };
             compare(&request, version, &answer, &wanted)?;
         }
-        let logs = vec![Log::new(0); count];
+        let logs = vec![Log::starting_at(self.workload.plan.first_values.offset(&name).0); count];
         self.topic = Some(Topic { name, id: TopicId::ZERO, configs, logs });
         self.sequences = Sequences::default();
         self.learn_leader_epochs().await
@@ -250,7 +250,8 @@ impl<E: Env> ModelClient<'_, E> {
         self.is_changing = false;
         if !validate_only {
             let topic = self.topic.as_mut().expect("it was asked for");
-            topic.logs.resize_with(count, || Log::new(0));
+            let first = self.workload.plan.first_values.offset(&topic.name);
+            topic.logs.resize(count, Log::starting_at(first.0));
         }
         self.learn_leader_epochs().await
     }

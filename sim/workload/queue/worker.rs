@@ -218,7 +218,7 @@ impl<E: Env> Worker<'_, E> {
         let request = ack::ShareAcknowledgeRequest {
             group_id: Some(GROUP.into()),
             member_id: Some(Text::new(self.name)),
-            share_session_epoch: session.epoch,
+            share_session_epoch: self.workload.plan.first_values.epoch_in_session(session.epoch),
             is_renew_ack: renews(answers),
             topics: vec![ack::AcknowledgeTopic {
                 topic_id: self.topic.id,
@@ -260,7 +260,7 @@ impl<E: Env> Worker<'_, E> {
         let request = fetch::ShareFetchRequest {
             group_id: Some(GROUP.into()),
             member_id: Some(Text::new(self.name)),
-            share_session_epoch: session.epoch,
+            share_session_epoch: self.workload.plan.first_values.epoch_in_session(session.epoch),
             max_wait_ms: limit(poll.wait_ms),
             min_bytes: limit(poll.bytes_min),
             max_bytes: limit(poll.bytes_max),

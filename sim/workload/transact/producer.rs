@@ -517,7 +517,8 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
         }
         let (plan, now) = (&self.workload.plan, self.now());
         let coordinator = self.workload.harness.transaction_coordinator(&self.id);
-        let has_moved = coordinator.is_none_or(|(_, epoch)| epoch > LeaderEpoch(0));
+        let first_epoch = LeaderEpoch(plan.first_values.leader_epoch);
+        let has_moved = coordinator.is_none_or(|(_, epoch)| epoch > first_epoch);
         let has_moved = has_moved && plan.nodes.len() > 1;
         let open_for = now - self.begun_at.unwrap_or(now);
         let timeout = Duration::from_millis(self.timeout_ms as u64);

@@ -59,13 +59,16 @@ pub struct TopicReader<'a> {
 
 impl<'a> TopicReader<'a> {
     pub fn new(workload: &'a Workload, name: &'a str, topic: &'a str) -> TopicReader<'a> {
-        let next = (0..PARTITIONS).map(|partition| (partition, Offset(0))).cold_collect();
+        let first = workload.plan.first_values.offset(topic);
+        let next = (0..PARTITIONS).map(|partition| (partition, first)).cold_collect();
         TopicReader { workload, name, topic, next, is_last: false }
     }
 
     pub fn seek(&mut self, offsets: &BTreeMap<u32, i64>) {
-        self.next =
-            offsets.iter().map(|(partition, offset)| (*partition, Offset(*offset))).cold_collect();
+        // A partition without a committed offset has 0.
+        let first = self.workload.plan.first_values.offset(self.topic);
+        let position = |(partition, offset): (&u32, &i64)| (*partition, first.max(Offset(*offset)));
+        self.next = offsets.iter().map(position).cold_collect();
     }
 
     /// Of the next record of each partition.

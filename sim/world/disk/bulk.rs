@@ -25,6 +25,8 @@ pub struct Overtaken {
 pub(super) struct BulkWork {
     pub budget: Arc<BulkBudget>,
     calls: Mutex<Calls>,
+    /// Is held while a large file is removed. Those that wait get it in the order of their calls.
+    pub removals: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
@@ -43,7 +45,11 @@ struct Waiting<'a> {
 impl BulkWork {
     pub fn new(scheduler: Scheduler) -> Arc<BulkWork> {
         let budget = BulkBudget::with_clock(move || Instant(scheduler.now()));
-        Arc::new(BulkWork { budget, calls: Mutex::default() })
+        Arc::new(BulkWork {
+            budget,
+            calls: Mutex::default(),
+            removals: tokio::sync::Mutex::default(),
+        })
     }
 
     fn calls(&self) -> MutexGuard<'_, Calls> {

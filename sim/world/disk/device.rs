@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::task::Poll;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use ottla::directory::name::METADATA_LOG;
 use serde::{Deserialize, Serialize};
 
-use crate::disk::{NodeDisk, SimDisk};
+use crate::disk::{DiskLatency, NodeDisk, SimDisk, State};
 
 /// The default is that of plans that do not say.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,6 +20,9 @@ pub struct Device {
     pub write_micros: u32,
     /// Files are synced one by one, and `sync_all` covers only its directory. So no sync hides a missing one.
     pub lacks_syncfs: bool,
+    /// For the time of removals and long reads, each byte counts as so many (`sizes`).
+    #[serde(default)]
+    pub size_scale: u32,
 }
 
 /// Until the disk is healed, each sync below `dir` takes `sync_time`.
@@ -44,6 +48,19 @@ const FIRST_READS_WITHIN: Duration = Duration::from_millis(300);
 
 /// How often a call that hangs looks whether the disk was healed.
 const HEALING_CHECK: Duration = Duration::from_millis(250);
+
+impl State {
+    /// How long a call that waits for the device takes.
+    pub(super) fn device_wait(
+        &mut self,
+        now: Duration,
+        micros: fn(&DiskLatency) -> &Range<u64>,
+    ) -> Duration {
+        let drawn = self.prng.between(micros(&self.latency).clone());
+        let work = Duration::from_micros(drawn) * self.latency.slowness;
+        self.stalled_until.saturating_sub(now) + work
+    }
+}
 
 impl NodeDisk {
     pub fn stall_segments(&self, calls: StalledCalls, below: &Path, wait: Duration) {
