@@ -57,6 +57,10 @@
 //! fails a batch with 1,000 large plans, unless `--nodes`, `--with` or a `--time` below 20 rules
 //! out the plans that aim at them.
 //!
+//! Three in four tiny and small worlds also shrink some or most of the broker's constant times,
+//! pools and numbers of attempts, each to no less than the least value of its row. Most have a
+//! journal that wraps after a few flushes (`plan/bounds.rs`).
+//!
 //! A test over drawn plans demands that each feature meets a cluster with faults in a fifth of the
 //! large plans, and each pair in a twentieth. A batch prints these counts, and its simulated
 //! seconds under faults for each CPU second.

@@ -128,6 +128,7 @@ impl Plan {
         plan.draw_unnoticed_options(&mut stream(244, 0));
 
         plan.draw_short_end(&mut stream(8, 0));
+        plan.shrink_times_and_counts(&mut stream(300, 0));
         plan.skips_inspection = !prng.happens(WITH_INSPECTION);
         if !prng.happens(WITH_LAST_KILL) {
             plan.last_stop = false;
