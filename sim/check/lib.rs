@@ -24,6 +24,7 @@ pub mod budget;
 pub mod damage;
 pub mod error_codes;
 pub mod failed_syncs;
+pub mod gauges;
 pub mod history;
 pub mod last_copy;
 pub mod latency;

@@ -24,7 +24,6 @@ use self::compacted_logs::CompactedLogs;
 use self::expected_producers::ExpectedProducers;
 use self::expired_fetches::{ExpiredFetch as FetchExpired, Timing};
 use self::fetches::FetchedRange;
-use self::leaks::HeldResources;
 use self::metadata::Metadata;
 use self::quorum::{Quorum, VotersInForce};
 use self::replica::Replica;
@@ -63,7 +62,6 @@ mod flipped_batches;
 pub mod image;
 mod indexes;
 mod journal;
-mod leaks;
 mod metadata;
 mod milestones;
 mod quorum;
@@ -203,10 +201,9 @@ impl StateChecker {
     }
 
     /// Everything once more, when nothing moves any longer and all clients are gone.
-    pub fn finish(&self, world: &World, nodes: usize) {
+    pub fn finish(&self, world: &World) {
         self.finish_compacted_logs(world);
         let state = self.state.lock().unwrap();
-        let mut segments: BTreeMap<usize, usize> = BTreeMap::new();
         for (log, watched) in &state.logs {
             let Replica { batches, dir, deleted, .. } = &watched.replica;
             // Retention may be about to take the first segments away.
@@ -220,14 +217,6 @@ impl StateChecker {
             };
             let disk = world.disk(log.node);
             raise(world, log.node, disk.with_volume(look));
-            *segments.entry(log.node).or_default() +=
-                disk.with_volume(|v| image::segments(v, dir).len());
-        }
-        for (node, segments) in segments {
-            let open_files = world.disk(node).with_volume(Volume::open_files);
-            let (tasks, peers) = (world.tasks(node), world.network.accepted_from(node, 0..nodes));
-            let held = HeldResources { tasks, open_files, segments, peers };
-            raise(world, node, held.check());
         }
     }
 

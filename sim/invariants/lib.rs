@@ -169,9 +169,11 @@ invariants! {
     DeposedLeaderStops "I130"
         "seconds after it was replaced, a leader acknowledges nothing, and names itself only if it is cut off",
     NothingLeaked "I53"
-        "a broker keeps nothing of clients that are gone",
+        "when the clients are gone, each gauge of a node returns to its idle value",
     NoErrorsWithoutFaults "I55"
         "where nothing is broken nothing goes wrong",
+    ErrorLinesHaveCause "I330"
+        "without damage, a node logs an ERROR only if a fault explains that kind of line",
     FetchWaitsOnlyForNews "I58"
         "a fetch waits only for what is not there, and goes on when it comes",
     DescriptionsMatchCluster "I61"

@@ -26,6 +26,7 @@ mod clients;
 mod faults;
 pub mod interruptions;
 mod lasting;
+mod limits;
 mod no_budget;
 mod options;
 mod overtaken_reads;
@@ -180,6 +181,7 @@ impl Plan {
             plan.drills.clear();
         }
         plan.draw_lifetimes();
+        plan.draw_leak_check(&mut stream(331));
         plan
     }
 
@@ -289,6 +291,7 @@ impl Plan {
             focus: None,
             nodes: [first].into_iter().chain(others).collect(),
             options,
+            options_during_faults: BTreeMap::new(),
             has_default_safeguards: false,
             bounds: BTreeMap::new(),
             first_values: Default::default(),
@@ -326,11 +329,13 @@ impl Plan {
             core: vec![],
             calm_ms: None,
             misstep_percent: 0,
+            leak_check: None,
             last_stop: configuration.happens(STOPS_AT_END),
             idles: stream(16, 0).happens(IDLES_AT_END),
             last_kill: Some(last_power_loss(configuration)),
             ends_early: false,
             skips_inspection: false,
+            judges_error_lines: true,
             drills: vec![],
             canary: false,
             watch: None,

@@ -34,7 +34,7 @@
 //! - 1 in 10: if it has faults that all heal, and no logins: the proxy of `ottla chaos` before the
 //!   applications, so that the invariants judge its faults (`run/proxy.rs`).
 //! - 1 in 8 without a story: production's timeouts, segment sizes and safeguards.
-//! - 1 in 4: an idle end, for the checks of background work, leaks and the store's garbage.
+//! - 1 in 4: an idle end, for the checks of background work and the store's garbage.
 //! - 1 in 22: no budget: any file and any disk of three brokers may be lost. `--no-budget` asks for
 //!   these.
 //! - 1 in 16: no faults, and many drills.
@@ -50,6 +50,9 @@
 //!
 //! Plans without drills in which all nodes heal also get short sessions, lifetimes and intervals,
 //! and often leaps of all clocks by hours or days (`plan/lifetimes.rs`).
+//!
+//! Tiny and small worlds also shrink the limits and pools among the options, as far as their
+//! clients can still be served (`plan/draw/limits.rs`).
 //!
 //! Simulated records are few and small, so plans also shrink the bounds on one step of long work
 //! (`src/base/types/bound.rs`), slow down other threads, and strike between two steps. A batch
@@ -164,6 +167,9 @@ pub struct Plan {
     /// What all nodes are told, by Kafka's names. A node's own options come on top.
     #[serde(default)]
     pub options: BTreeMap<String, String>,
+    /// These come on top until `lasts_ms`. Then the nodes reload their options without them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub options_during_faults: BTreeMap<String, String>,
     /// The nodes keep the safeguards that the simulator otherwise turns off (`broker.rs`).
     #[serde(default)]
     pub has_default_safeguards: bool,
@@ -253,6 +259,9 @@ pub struct Plan {
     /// How often members, transactional producers and readers with sessions repeat or skip a step.
     #[serde(default)]
     pub misstep_percent: u8,
+    /// When the clients have been served, the gauges of the nodes must return to their idle values.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leak_check: Option<LeakCheck>,
     /// Whether the nodes are stopped in order, one after the other, before the last kill.
     #[serde(default)]
     pub last_stop: bool,
@@ -261,12 +270,15 @@ pub struct Plan {
     pub idles: bool,
     /// What happens to nodes, at the same moment, before the last reading.
     pub last_kill: Option<LastKill>,
-    /// Nobody waits for background work and leaks after the last reading. That takes minutes of an idle cluster.
+    /// Nobody waits for background work after the last reading. That takes minutes of an idle cluster.
     #[serde(default)]
     pub ends_early: bool,
     /// The inspector does not come. Its questions are a third of the work of a tiny world.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skips_inspection: bool,
+    /// Each ERROR line of a node needs a cause (`run/error_lines.rs`).
+    #[serde(default)]
+    pub judges_error_lines: bool,
     /// After all other checks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(deserialize_with = "drills::read_drills")]
@@ -357,6 +369,15 @@ pub enum Move {
     ElectUnclean,
     /// The broker is unregistered if it is fenced, whatever replicas it has.
     Unregister { node: usize },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LeakCheck {
+    /// Only the gauges that fall as soon as the clients are gone.
+    Prompt,
+    /// Also those that wait for the end of a session, or for the removal of a file.
+    Patient,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

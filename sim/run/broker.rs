@@ -14,6 +14,7 @@ use ottla::env::Env;
 use ottla::env::erased::DynEnv;
 use ottla::remote::bucket::Bucket;
 use ottla::server::format::{self, FirstVoters};
+use ottla::server::gauges::Gauges;
 use ottla::server::monitor::Supervisor;
 use ottla::server::node;
 use ottla::server::recover_quorum::recover_quorum;
@@ -49,7 +50,19 @@ const SECURITY_OPTIONS: [(&str, &str); 4] = [
 /// Runs until the node is killed, or asked to stop. `Err` says why it stopped by itself. A `replaced` disk was
 /// empty when the cluster was there already.
 pub async fn run(env: SimEnv, plan: &Plan, host: usize, is_replaced: bool) -> Result<(), String> {
-    let start = settings(plan, host)?;
+    run_with_gauges(env, plan, host, is_replaced, Gauges::default()).await
+}
+
+/// As `run`. The node's metrics can be read through `gauges` once it serves.
+pub async fn run_with_gauges(
+    env: SimEnv,
+    plan: &Plan,
+    host: usize,
+    is_replaced: bool,
+    gauges: Gauges,
+) -> Result<(), String> {
+    let mut start = settings(plan, host)?;
+    let lifting = limit_during_faults(&env, plan, host, &mut start)?;
     let env = env
         .with_first_release((!plan.has_newest_features()).then_some("4.1"))
         .with_first_values(plan.first_values.clone())
@@ -78,11 +91,37 @@ pub async fn run(env: SimEnv, plan: &Plan, host: usize, is_replaced: bool) -> Re
     env.disk().set_device(plan.device);
     let stop = env.stop_requested();
     let serving = env.clone();
-    let supervisor =
-        Supervisor { reloads: start_reloads(&env, plan, host)?, ..Supervisor::default() };
+    let reloads = lifting.or(start_reloads(&env, plan, host)?);
+    let supervisor = Supervisor { reloads, gauges, ..Supervisor::default() };
     node::run_supervised(env, start, supervisor, |_ready| serving.set_serving(), stop)
         .await
         .map_err(|error| error.to_string())
+}
+
+/// Adds `options_during_faults` to `start`, and has the node reload its options without them later.
+fn limit_during_faults(
+    env: &SimEnv,
+    plan: &Plan,
+    host: usize,
+    start: &mut StartupConfig,
+) -> Result<Option<mpsc::Receiver<Option<Layers>>>, String> {
+    let scheduler = env.scheduler().clone();
+    let end = Duration::from_millis(plan.lasts_ms);
+    if plan.options_during_faults.is_empty() || scheduler.now() >= end {
+        return Ok(None);
+    }
+
+    let mut limited = plan.clone();
+    limited.nodes[host].options.extend(plan.options_during_faults.clone());
+    let usual = std::mem::replace(start, settings(&limited, host)?).layers;
+
+    let (sender, reloads) = mpsc::channel(1);
+    env.spawn("signals", async move {
+        scheduler.sleep_until(end).await;
+        // The node may be stopping.
+        let _ = sender.send(Some(usual)).await;
+    });
+    Ok(Some(reloads))
 }
 
 /// During the faults the node's configuration changes back and forth. It ends as it began.

@@ -8,9 +8,9 @@
 //!
 //! Start at `scenario` in `run`, which has the phases in their order. `broker` boots a node, and
 //! `operator` restarts it. `nemesis`, `lasting` and `proxy` bring the faults. `harness` and
-//! `traffic` connect clients and connections to the checkers. `idle`, `drills` and `restore` are
-//! the last phases, in a cluster that has healed. `file_sweep` needs no plan: it damages each kind
-//! of file in a fixed cluster.
+//! `traffic` connect clients and connections to the checkers, and `error_lines` judges the nodes'
+//! log. `leaks`, `idle`, `drills` and `restore` are the last phases, in a cluster that has healed.
+//! `file_sweep` needs no plan: it damages each kind of file in a fixed cluster.
 //!
 //! For the time of the plan, faults strike while the clients work. The rest of a run goes in this
 //! order:
@@ -80,11 +80,13 @@ mod calm;
 mod coverage;
 mod deadline;
 pub mod drills;
+pub mod error_lines;
 mod expiry;
 pub mod file_sweep;
 mod harness;
 mod idle;
 mod lasting;
+mod leaks;
 mod nemesis;
 mod operator;
 mod proxy;

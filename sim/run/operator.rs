@@ -20,6 +20,7 @@ use crate::disk::faults::FailureReason;
 use crate::disk::power_loss::SurvivingWrites;
 use crate::disk::volume::Volume;
 use crate::invariants::{Invariant, Violation};
+use crate::leaks::NodeGauges;
 use crate::plan::Plan;
 use crate::plan::fault::{PlannedFault, Repair};
 use crate::plan::{DATA_DIR, SECOND_DIR};
@@ -36,6 +37,7 @@ const DAMAGED_STARTS_MAX: u32 = 5;
 
 #[derive(Default)]
 pub struct Operator {
+    pub gauges: NodeGauges,
     brokers: Mutex<BTreeMap<usize, BrokerState>>,
     unexpected_stop: Mutex<Option<String>>,
     options: Mutex<Vec<(&'static str, &'static str)>>,

@@ -30,6 +30,7 @@ use crate::drills;
 use crate::drills::tally::Tally;
 use crate::invariants::{Invariant, Kind, Violation};
 
+use crate::error_lines;
 use crate::expiry;
 use crate::fields::{Fields, Seen};
 use crate::history::{Entry, HistoryEvent};
@@ -63,8 +64,7 @@ const BACKLOG_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Longer than any run.
 const FOREVER_MS: u64 = 1 << 40;
 
-/// How long a broker may keep resources of clients that have left, and open files of deleted
-/// segments, which wait for the next checkpoint. There is one a minute.
+/// There is a checkpoint each minute.
 const IDLE_WAIT: Duration = Duration::from_secs(70);
 
 /// In a cluster without faults no record takes longer than this.
@@ -163,6 +163,7 @@ pub fn run_with_trace(plan: Plan, kept_max: usize) -> RunOutcome {
 /// A run that reaches the simulated time `until` ends with a panic of madsim. Before that it is the
 /// same run as without a limit.
 pub fn run_until(plan: Plan, kept_max: usize, until: Option<Duration>) -> RunOutcome {
+    error_lines::subscribe();
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
     let running = thread
         .spawn(move || run_on_this_thread(plan, kept_max, until))
@@ -265,6 +266,7 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
         checker.clone(),
     );
     *remains.nemesis.lock().unwrap() = Some(nemesis.clone());
+    observers.judge_error_lines(&world, &nemesis);
     start_nodes(&world, &plan, &observers, &nemesis);
     damaged_objects::schedule(&world, &plan, &observers);
     nemesis.run().await;
@@ -280,6 +282,7 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     }
     if budget.is_intact() {
         wait_until_replicated(&world, &checker).await?;
+        operator.gauges.wait_until_idle(&world, &plan).await.map_err(violation_failure)?;
         expiry::wait(&world, &checker, &plan).await.map_err(violation_failure)?;
         if plan.idles {
             stay_idle(&world, &checker, &plan).await?;
@@ -343,7 +346,7 @@ async fn check_at_rest(
     idle::wait_for_background_work(world, checker, plan).await?;
     restore::wait_until_settled(world, plan, checker).await?;
 
-    checker.finish(world, plan.nodes.len());
+    checker.finish(world);
     Ok(())
 }
 
@@ -362,6 +365,7 @@ async fn run_last_steps(
     backup: &restore::Remains,
     workload: &Workload,
 ) -> Result<(), Failure> {
+    error_lines::set_judge(None);
     run_drills(cluster.clone()).await?;
     let drills::Cluster { world, plan, checker, .. } = &cluster;
     let history = workload.history.entries();
@@ -510,7 +514,7 @@ fn conditions(plan: &Plan) -> Conditions {
     }
 }
 
-/// Ends all clients. What the broker still holds for them after a while is a leak.
+/// Ends all clients, and waits for the next checkpoint.
 async fn wait_until_idle(world: &World, plan: &Plan) {
     // The last reader comes behind all hosts of the plan.
     (plan.nodes.len()..=plan.hosts()).for_each(|client| world.kill(client, Kill::Process));
@@ -538,11 +542,15 @@ fn start_nodes(world: &World, plan: &Arc<Plan>, observers: &Observers, nemesis: 
     let traffic = Traffic::reporting_to(last_copy.clone(), nemesis.clone());
     for (index, planned) in plan.nodes.iter().enumerate() {
         let (given, disk) = (plan.clone(), Arc::new(OnceLock::<NodeDisk>::new()));
-        let (own_disk, operator) = (disk.clone(), operator.clone());
+        let (own_disk, operator, hosts) = (disk.clone(), operator.clone(), world.clone());
         let running = move |env| -> Running {
             let plan = operator.with_options(&given);
             let is_replaced = own_disk.get().is_some_and(NodeDisk::is_replaced);
-            Box::pin(async move { broker::run(env, &plan, index, is_replaced).await })
+            let (operator, hosts) = (operator.clone(), hosts.clone());
+            Box::pin(async move {
+                let gauges = operator.gauges.on_start(&hosts);
+                broker::run_with_gauges(env, &plan, index, is_replaced, gauges).await
+            })
         };
         let node = world.add_node(&format!("broker-{index}"), &planned.hardware, Arc::new(running));
         world.disk(node).set_latency(planned.latency.clone());

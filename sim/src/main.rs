@@ -8,7 +8,7 @@
 use {
     ottla_sim_check as check, ottla_sim_explore as explore, ottla_sim_invariants as invariants,
     ottla_sim_plan as plan,
-    ottla_sim_run::{drills, file_sweep, run},
+    ottla_sim_run::{drills, error_lines, file_sweep, run},
     ottla_sim_workload as workload,
     ottla_sim_world::{disk, fields, history, net, prng, trace, triggers},
 };

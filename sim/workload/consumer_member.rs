@@ -201,6 +201,9 @@ impl<'a, E: Env> Member<'a, E> {
 
     /// It begins anew, as somebody that nobody knows.
     fn forget(&mut self) {
+        if !self.plan.is_static && !self.id.is_empty() {
+            self.workload.on_member_id_abandoned();
+        }
         self.lose_membership();
         self.lives += 1;
         // In the older protocol the coordinator makes the id.

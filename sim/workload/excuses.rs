@@ -18,6 +18,8 @@ use crate::invariants::fatal_errors::Instance;
 pub struct Excuses {
     causes: Causes,
     cases: Cases,
+    /// How many ids of dynamic members their clients have given up. A group may still have each.
+    abandoned_ids: usize,
 }
 
 impl Workload {
@@ -91,8 +93,19 @@ impl Workload {
         match ErrorCode::from_code(code) {
             Some(ErrorCode::GroupIdNotFound) => may_be_missing,
             Some(ErrorCode::FencedInstanceId | ErrorCode::UnreleasedInstanceId) => may_be_fenced,
+            Some(ErrorCode::GroupMaxSizeReached) => self.may_fill_group(),
             _ => false,
         }
+    }
+
+    pub(super) fn on_member_id_abandoned(&self) {
+        self.excuses().abandoned_ids += 1;
+    }
+
+    /// Whether a group can be full without the member that asks.
+    fn may_fill_group(&self) -> bool {
+        let members = self.plan.members.len().max(self.plan.consumer_members.len());
+        members + self.excuses().abandoned_ids > self.plan.group_size_max()
     }
 
     fn excuses(&self) -> MutexGuard<'_, Excuses> {

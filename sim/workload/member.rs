@@ -172,6 +172,9 @@ impl<E: Env> GroupMember for Member<'_, E> {
 
 impl<E: Env> Member<'_, E> {
     fn forget(&mut self) {
+        if !self.plan.is_static && !self.id.is_empty() {
+            self.workload.on_member_id_abandoned();
+        }
         (self.id, self.generation) = (Text::default(), None);
         self.partitions.clear();
     }

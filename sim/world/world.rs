@@ -366,6 +366,12 @@ impl World {
         self.nodes().iter().rposition(|node| *node.name == *name)
     }
 
+    /// The node whose task is running now, if that is one of this world.
+    pub fn current_node(&self) -> Option<usize> {
+        let current = Some(madsim::plugin::node());
+        self.nodes().iter().position(|node| node.process.as_ref().map(NodeHandle::id) == current)
+    }
+
     /// The tasks of the process that runs, or ran last, by name.
     pub fn tasks(&self, node: usize) -> BTreeMap<&'static str, usize> {
         self.nodes()[node].tasks.counts()

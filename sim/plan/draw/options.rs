@@ -12,6 +12,7 @@ use ottla::config::builder::ConfigBuilder;
 use ottla::config::layers::Origin;
 use ottla::config::option::{Kind, Opt, Range};
 
+use super::limits;
 use crate::plan::Plan;
 use crate::prng::Prng;
 
@@ -31,18 +32,17 @@ const NEVER_DRAWN: [&str; 8] = [
 ];
 
 /// Clients may notice options with one of these words.
-const NOTICED: [&str; 28] = [
+const NOTICED: [&str; 26] = [
     // They decide which requests are refused.
     "acl",
-    "connection",
     "console.",
     "delete.topic.",
     "expiration",
-    "max.size",
-    "max.share.sessions",
     "message.",
     "metadata.max.bytes",
+    "reauth",
     "request.max.bytes",
+    "streams.max.size",
     "verification",
     // They are defaults or bounds of what the workloads create.
     "auto.",
@@ -62,7 +62,6 @@ const NOTICED: [&str; 28] = [
     "cleaner.enable",
     "fetch.min.bytes",
     "per.second",
-    "queued.max",
     "remote.copy.lag",
     "timeout",
 ];
@@ -123,7 +122,8 @@ impl Values {
     /// Empty for an option that is not drawn.
     fn of(self, option: &Opt) -> Vec<String> {
         let has_word = |words: &[&str]| words.iter().any(|word| option.name.contains(word));
-        if has_word(&NEVER_DRAWN) || (self == Values::Unnoticed && has_word(&NOTICED)) {
+        let is_noticed = has_word(&NOTICED) || limits::OPTIONS.contains(&option.name);
+        if has_word(&NEVER_DRAWN) || (self == Values::Unnoticed && is_noticed) {
             return Vec::new();
         }
         if option.kind == Kind::Boolean {

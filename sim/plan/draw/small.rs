@@ -86,6 +86,8 @@ impl Plan {
         plan.shrink_times_and_counts(&mut stream(300, 0));
         plan.draw_unnoticed_options(&mut stream(244, 0));
         plan.draw_calm_and_damage();
+        plan.draw_limits(&mut stream(330, 0));
+        plan.draw_leak_check(&mut stream(331, 0));
         if let Some(store) = &mut plan.store {
             store.old_disks = None;
             store.restore.take_if(|_| !plan.wanted.contains(&Feature::Backup));

@@ -137,6 +137,8 @@ impl Plan {
         plan.draw_calm_and_damage();
         plan.draw_lifetimes();
         plan.draw_age();
+        plan.draw_limits(&mut stream(330, 0));
+        plan.draw_leak_check(&mut stream(331, 0));
         plan
     }
 

@@ -15,8 +15,10 @@ use crate::check::latency::LatencyChecker;
 use crate::check::small_files;
 use crate::check::state::StateChecker;
 use crate::check::strays::StrayChecker;
+use crate::error_lines::{self, Judge};
 use crate::expiry;
 use crate::harness::{CauseRecorder, SimHarness};
+use crate::nemesis::Nemesis;
 use crate::operator::Operator;
 use crate::plan::Plan;
 use crate::workload::Workload;
@@ -70,6 +72,23 @@ impl Observers {
             }
         }));
         observers
+    }
+
+    pub fn judge_error_lines(&self, world: &World, nemesis: &Nemesis) {
+        let plan = &self.workload.plan;
+        if !plan.judges_error_lines || plan.has_no_budget || plan.canary {
+            return;
+        }
+
+        let is_relaxed =
+            plan.topics.iter().any(|topic| topic.configs.contains_key("flush.messages"));
+        error_lines::set_judge(Some(Judge {
+            world: world.clone(),
+            nodes: plan.nodes.len(),
+            nemesis: nemesis.clone(),
+            budget: self.budget.clone(),
+            may_lose_relaxed_records: is_relaxed && super::conditions(plan).power_failed,
+        }));
     }
 
     fn with_budget(self) -> Observer {

@@ -12,7 +12,7 @@ use crate::plan::features::Feature;
 use crate::report::explanation::explain;
 use crate::report::names::TopicNames;
 use crate::run::{self, RunOutcome};
-use crate::{report, trace};
+use crate::{error_lines, report, trace};
 
 #[derive(Args)]
 pub struct Arguments {
@@ -82,10 +82,7 @@ pub fn replay(arguments: &Arguments) -> i32 {
         Err(error) => return super::complain(&error),
     };
     if arguments.log {
-        tracing_subscriber::fmt()
-            .with_max_level(tracing_subscriber::filter::LevelFilter::DEBUG)
-            .with_writer(std::io::stderr)
-            .init();
+        error_lines::print_log();
     }
     let all = arguments.html.is_some() || arguments.events.is_some();
     let kept_max = if all { report::TRACE_KEPT_MAX } else { trace::KEPT_MAX };

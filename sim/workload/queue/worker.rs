@@ -273,6 +273,11 @@ impl<E: Env> Worker<'_, E> {
         };
         session.partitions = wanted;
         let response = self.workload.call(&mut session.client, session.leader, &request).await?;
+        let has_room = self.queue.workers.len() <= self.workload.plan.share_sessions_max();
+        if has_room && response.error_code == ErrorCode::ShareSessionLimitReached.code() {
+            let evidence = format!("{} gets no share session, and all workers fit", self.name);
+            self.workload.broken(MembersSurvive, evidence);
+        }
         check_error_code(response.error_code)?;
         let all = Vec::from_iter(response.responses.into_iter().flat_map(|it| it.partitions));
         self.on_results(

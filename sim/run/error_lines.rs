@@ -1,0 +1,166 @@
+//! An ERROR line calls an operator, so it needs a cause (`ErrorLinesHaveCause`). This judges each
+//! such line of a node when it is logged.
+//!
+//! A line that `EXPLAINED` does not list has no cause but damage. So a new line is checked by
+//! default. After damage, and during the drills, no line is judged.
+
+use std::cell::RefCell;
+use std::fmt::{self, Write};
+
+use tracing::field::{Field, Visit};
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::filter::{LevelFilter, filter_fn};
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
+use tracing_subscriber::util::SubscriberInitExt;
+
+use self::Cause::{FailedCall, LostRelaxedRecords, Shortage, SlowDisk, Twin};
+use crate::budget::Budget;
+use crate::disk::faults::FailureReason;
+use crate::invariants::{Invariant, Violation};
+use crate::nemesis::Nemesis;
+use crate::plan::fault::{Class, Fault, Lasting};
+use crate::world::World;
+
+#[derive(Clone, Copy, Debug)]
+enum Cause {
+    /// A disk call of this process has failed.
+    FailedCall,
+    /// This process has found no space or no file descriptors.
+    Shortage,
+    /// A fault has slowed this node's disk down.
+    SlowDisk,
+    /// A fault has started a second process with the id of a node.
+    Twin,
+    /// A topic that does not sync each record may have lost committed records with the power.
+    LostRelaxedRecords,
+}
+
+/// The beginning of a message, and the causes of which it needs one.
+const EXPLAINED: [(&str, &[Cause]); 18] = [
+    ("cannot delete a log", &[FailedCall, Shortage]),
+    ("cannot load the coordinator", &[FailedCall]),
+    ("cannot make the deletion of logs durable", &[FailedCall, Shortage]),
+    ("cannot read a log for its compaction", &[FailedCall]),
+    ("cannot rename a stray log", &[FailedCall, Shortage]),
+    ("cannot verify a segment", &[FailedCall, Shortage]),
+    ("cannot write a checkpoint", &[FailedCall]),
+    ("cannot write a compacted segment", &[FailedCall]),
+    ("controller stops", &[FailedCall, Shortage]),
+    ("log directory offline", &[FailedCall, Shortage]),
+    ("not shut down cleanly: its disk does not respond", &[SlowDisk]),
+    ("not shut down cleanly", &[FailedCall, Shortage]),
+    ("partition not served", &[FailedCall]),
+    ("records are missing or damaged", &[FailedCall]),
+    ("removing records from the object store", &[LostRelaxedRecords]),
+    ("the metadata log has failed", &[FailedCall, Shortage]),
+    ("truncating committed records", &[LostRelaxedRecords]),
+    ("two processes have fetched with the id", &[Twin]),
+];
+
+/// What tells whether a line has a cause.
+pub struct Judge {
+    pub world: World,
+    pub nodes: usize,
+    pub nemesis: Nemesis,
+    pub budget: Budget,
+    pub may_lose_relaxed_records: bool,
+}
+
+thread_local! {
+    /// The judge of the run that has this thread.
+    static JUDGE: RefCell<Option<Judge>> = const { RefCell::new(None) };
+}
+
+/// Subscribes to ERROR lines, unless `print_log` has done that. Lower levels, and the spans of
+/// madsim's tasks, stay disabled and cost nothing.
+pub(crate) fn subscribe() {
+    let only_errors = filter_fn(|line| line.is_event() && *line.level() == Level::ERROR);
+    let only_errors = only_errors.with_max_level_hint(LevelFilter::ERROR);
+    let _subscribed_before =
+        tracing_subscriber::registry().with(only_errors).with(ErrorLines).try_init();
+}
+
+/// Prints the log of the run that follows. Its ERROR lines are judged all the same.
+pub fn print_log() {
+    let printer = tracing_subscriber::fmt().with_max_level(LevelFilter::DEBUG);
+    printer.with_writer(std::io::stderr).finish().with(ErrorLines).init();
+}
+
+pub(crate) fn set_judge(judge: Option<Judge>) {
+    JUDGE.set(judge);
+}
+
+impl Judge {
+    fn check(&self, line: &Line) -> Result<(), Violation> {
+        let node = self.world.current_node().filter(|node| *node < self.nodes);
+        let Some(node) = node else { return Ok(()) };
+        if self.nemesis.struck().contains_key(&Class::Damage) || !self.budget.is_intact() {
+            return Ok(());
+        }
+
+        let row = EXPLAINED.iter().find(|(beginning, _)| line.message.starts_with(beginning));
+        let causes = row.map_or(&[][..], |(_, causes)| causes);
+        if causes.iter().any(|cause| self.has_met(node, *cause)) {
+            return Ok(());
+        }
+
+        let name = self.world.name(node);
+        let Line { message, fields } = line;
+        let evidence =
+            format!("{name} logs ERROR {message}{fields}\nwithout damage, or any of {causes:?}");
+        Err(Violation::new(Invariant::ErrorLinesHaveCause, evidence))
+    }
+
+    fn has_met(&self, node: usize, cause: Cause) -> bool {
+        let reasons = self.world.disk(node).reasons();
+        match cause {
+            FailedCall => reasons.contains(&FailureReason::Error),
+            Shortage => reasons.iter().any(|reason| *reason != FailureReason::Error),
+            SlowDisk => self.has_struck(|fault| match fault {
+                Fault::Lasting { kind: Lasting::AllDisksSlow, .. } => true,
+                _ => fault.class() == Class::SlowDisk && fault.node() == Some(node),
+            }),
+            Twin => self.has_struck(|fault| matches!(fault, Fault::Twin { .. })),
+            LostRelaxedRecords => self.may_lose_relaxed_records,
+        }
+    }
+
+    fn has_struck(&self, is_wanted: impl Fn(&Fault) -> bool) -> bool {
+        let now_ms = self.world.now().as_millis() as u64;
+        let faults = self.nemesis.faults();
+        faults.iter().any(|planned| planned.at_ms <= now_ms && is_wanted(&planned.fault))
+    }
+}
+
+struct ErrorLines;
+
+impl<S: Subscriber> Layer<S> for ErrorLines {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        if *event.metadata().level() != Level::ERROR {
+            return;
+        }
+
+        let mut line = Line::default();
+        event.record(&mut line);
+        let verdict = JUDGE.with_borrow(|judge| judge.as_ref().map(|judge| judge.check(&line)));
+        if let Some(Err(violation)) = verdict {
+            violation.raise();
+        }
+    }
+}
+
+#[derive(Default)]
+struct Line {
+    message: String,
+    fields: String,
+}
+
+impl Visit for Line {
+    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        let written = match field.name() {
+            "message" => write!(self.message, "{value:?}"),
+            name => write!(self.fields, " {name}={value:?}"),
+        };
+        written.expect("a string takes any text");
+    }
+}
