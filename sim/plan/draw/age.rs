@@ -47,7 +47,6 @@ const CROWD: usize = 20;
 const CROWDED_CALM_MS: u64 = 2500;
 
 impl Plan {
-    /// To be called last, because it depends on the faults, the clients and the end of the run.
     pub(super) fn draw_age(&mut self) {
         let seed = self.seed;
         let stream = |number| Prng::stream(seed, Subsystem::Plan, number, 0);

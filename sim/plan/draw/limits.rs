@@ -84,7 +84,9 @@ impl Plan {
     }
 
     pub(super) fn draw_leak_check(&mut self, prng: &mut Prng) {
-        let is_patient = !self.ends_early || prng.happens(WITH_PATIENT_LEAK_CHECK);
+        // No run waits for the removal of large files.
+        let can_wait = self.device.size_scale == 0;
+        let is_patient = !self.ends_early || (prng.happens(WITH_PATIENT_LEAK_CHECK) && can_wait);
         self.leak_check = match is_patient {
             true => Some(LeakCheck::Patient),
             false => prng.happens(WITH_LEAK_CHECK).then_some(LeakCheck::Prompt),

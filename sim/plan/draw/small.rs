@@ -83,18 +83,24 @@ impl Plan {
         plan.draw_lasting_in_small_world(&mut stream(248, 0));
         plan.draw_questions(&mut stream(250, 0));
         plan.draw_bounds(&mut stream(210, 0));
-        plan.shrink_times_and_counts(&mut stream(300, 0));
         plan.draw_unnoticed_options(&mut stream(244, 0));
-        plan.draw_calm_and_damage();
-        plan.draw_limits(&mut stream(330, 0));
-        plan.draw_leak_check(&mut stream(331, 0));
         if let Some(store) = &mut plan.store {
             store.old_disks = None;
             store.restore.take_if(|_| !plan.wanted.contains(&Feature::Backup));
         }
-        plan.draw_lifetimes();
-        plan.draw_age();
+        plan.draw_long_life(&stream);
         plan
+    }
+
+    /// Makes common what takes a real cluster years, terabytes or thousands of clients. Each step
+    /// depends on the clients, the faults and the steps before it.
+    pub(super) fn draw_long_life(&mut self, stream: &dyn Fn(u64, u64) -> Prng) {
+        self.shrink_times_and_counts(&mut stream(300, 0));
+        self.draw_calm_and_damage();
+        self.draw_lifetimes();
+        self.draw_age();
+        self.draw_limits(&mut stream(330, 0));
+        self.draw_leak_check(&mut stream(331, 0));
     }
 
     fn draw_one_partition(&mut self, prng: &mut Prng, stream: &dyn Fn(u64, u64) -> Prng) {

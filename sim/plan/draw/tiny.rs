@@ -128,17 +128,12 @@ impl Plan {
         plan.draw_unnoticed_options(&mut stream(244, 0));
 
         plan.draw_short_end(&mut stream(8, 0));
-        plan.shrink_times_and_counts(&mut stream(300, 0));
         plan.skips_inspection = !prng.happens(WITH_INSPECTION);
         if !prng.happens(WITH_LAST_KILL) {
             plan.last_stop = false;
             plan.last_kill = None;
         }
-        plan.draw_calm_and_damage();
-        plan.draw_lifetimes();
-        plan.draw_age();
-        plan.draw_limits(&mut stream(330, 0));
-        plan.draw_leak_check(&mut stream(331, 0));
+        plan.draw_long_life(&stream);
         plan
     }
 

@@ -184,6 +184,7 @@ pub fn spending(reports: &[Report], arguments: &Arguments) -> String {
     let mut met = vec![vec![0; features.len()]; features.len()];
     let mut faults_ms = 0;
     let mut drills_cpu_ms = 0;
+    let mut tiny_cpu_ms = Vec::new();
     for report in reports {
         let plan = arguments.plan(report.seed);
         for (row, one) in met.iter_mut().zip(features) {
@@ -194,6 +195,7 @@ pub fn spending(reports: &[Report], arguments: &Arguments) -> String {
         faults_ms +=
             if plan.faults.is_empty() { 0 } else { plan.lasts_ms.min(report.simulated_ms) };
         drills_cpu_ms += if plan.has_drills_alone() { report.cpu_ms } else { 0 };
+        tiny_cpu_ms.extend(plan.focus.map(|_| report.cpu_ms));
     }
 
     let mut text = format!("of {} seeds, in a cluster with faults:\n{:14}", reports.len(), "");
@@ -207,6 +209,9 @@ pub fn spending(reports: &[Report], arguments: &Arguments) -> String {
     let cpu_ms = reports.iter().map(|report| report.cpu_ms).sum::<u64>().max(1);
     let small = reports.iter().filter(|report| report.is_small);
     let small_cpu_ms: u64 = small.map(|report| report.cpu_ms).sum();
+    if let Some(mean_ms) = tiny_cpu_ms.iter().sum::<u64>().checked_div(tiny_cpu_ms.len() as u64) {
+        text += &format!("\n{} tiny worlds took {mean_ms} ms of CPU time each", tiny_cpu_ms.len());
+    }
     format!(
         "{text}\n{:.1} simulated seconds under faults for each of {} CPU seconds; seeds of drills took {} %, and small worlds {} %",
         faults_ms as f64 / cpu_ms as f64,
