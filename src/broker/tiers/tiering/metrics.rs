@@ -22,6 +22,11 @@ const OF_TOPICS: [(&str, &str); 6] = [
 impl Tiering {
     pub(crate) fn write_totals(&self, out: &mut Exposition) {
         let Some(Bucket { meters, .. }) = &self.bucket else { return };
+        // A node that is only a controller never checks the store, so it would seem to fail.
+        if !self.cluster.settings().config.process_roles.iter().any(|role| role == "broker") {
+            return;
+        }
+
         for (name, calls) in [
             ("copy", &meters.put),
             ("fetch", &meters.get),
