@@ -37,6 +37,8 @@ enum Idle {
 /// Records and two indexes: the next checkpoint may be about to sync them.
 const FILES_PER_SEGMENT: usize = 3;
 const FILES_BESIDE: usize = 16;
+/// Plans take at most so many restore points within their longest `backup.hold.max.ms`.
+const HOLDS_MAX: usize = 6;
 /// Of the one fetch that another node always has waiting on a connection.
 const FETCH_BYTES_MAX: usize = 32 << 10;
 
@@ -79,6 +81,8 @@ const RULES: &[(Idle, &[&str])] = &[
         "tasks{revocations}", "tasks{sweep-store}", "tasks{tiering}",
         "tasks{traffic}", "tasks{txn-timers}", "tasks{unconfirmed-leaders}",
     ]),
+    // Each restore point leaves a timer behind, and a point may be due before the last timer ends.
+    (AtMost(|_| HOLDS_MAX), &["tasks{end-hold}"]),
     (AtMost(|node| node.nodes), &["tasks{quorum-request}", "tasks{watch-broker}"]),
     // Each fetcher has a connection of its own, for up to four fetchers and two directories.
     (AtMost(|node| 8 * (node.nodes - 1)), &["tasks{replica-fetcher}"]),
