@@ -166,9 +166,15 @@ impl Success {
     async fn is_done(&self, workload: &Workload) -> Result<bool, Error> {
         match self.proof {
             Proof::Metadata(holds) => Ok(holds(&self.case, &workload.harness.committed_image())),
-            Proof::Asked(ask) => ask(&self.case).await,
+            Proof::Asked(ask) => Ok(ask(&self.case).await? || self.has_expired(workload)),
             Proof::Verdict { is_right } => Ok(is_right),
         }
+    }
+
+    /// Whether the offset that the command has set was due to expire, and has.
+    fn has_expired(&self, workload: &Workload) -> bool {
+        self.operation == Operation::ResetOffsets
+            && workload.expiries().has_offset_expired(&self.case.name, TOPIC, 0, 0)
     }
 
     /// A cluster that never answers fails the run, because this client does not end.
