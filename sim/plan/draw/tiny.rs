@@ -188,6 +188,9 @@ impl Plan {
 
         if self.nodes.len() > 1 {
             self.draw_racks(&mut stream(12, 0));
+        }
+        // The commands that move replicas remove throttles, and no administrator knows of that.
+        if self.nodes.len() > 1 && focus != Focus::Metadata {
             self.draw_throttles(&mut stream(13, 1));
         }
         if focus == Focus::Metadata {
