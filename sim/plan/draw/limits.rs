@@ -84,8 +84,9 @@ impl Plan {
     }
 
     pub(super) fn draw_leak_check(&mut self, prng: &mut Prng) {
-        // No run waits for the removal of large files.
-        let can_wait = self.device.size_scale == 0;
+        // No run waits for the removal of large files, and a tiny cluster has no idle time.
+        let is_tiny_cluster = self.focus.is_some() && self.nodes.len() > 1;
+        let can_wait = self.device.size_scale == 0 && !is_tiny_cluster;
         let is_patient = !self.ends_early || (prng.happens(WITH_PATIENT_LEAK_CHECK) && can_wait);
         self.leak_check = match is_patient {
             true => Some(LeakCheck::Patient),

@@ -16,8 +16,8 @@ use crate::plan::queue::QueueStep;
 use crate::plan::streams::StreamsTurn;
 use crate::prng::{Prng, Subsystem};
 
-/// Tiny worlds cost less, so this share of the seeds gives them about half of the CPU time.
-const SHARE: f64 = 0.9;
+/// Tiny worlds cost less, so this share of the seeds gives them about two thirds of the CPU time.
+const SHARE: f64 = 0.94;
 
 const LASTS_MS: u64 = 5000;
 pub(crate) const PACE: u64 = 4;
@@ -46,7 +46,7 @@ const WEIGHTS: [(Focus, usize); 16] = [
 ];
 
 /// Where a single node can show a subsystem, this share of the worlds has only one. It costs a third.
-const ON_ONE_NODE: f64 = 0.5;
+const ON_ONE_NODE: f64 = 0.65;
 
 /// The last kill tests the recovery, but takes as long as a fault and its failover.
 const WITH_LAST_KILL: f64 = 0.5;
