@@ -124,6 +124,8 @@ pub enum Seek {
     },
     /// It restarts where it was.
     Restart,
+    /// It asks for both ends of each log, as a monitor of lag does, and stays where it is.
+    LookAtEnds,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -6,15 +6,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ottla::client::consumer::READ_COMMITTED;
 use ottla::client::fetch::{
     EARLIEST, FetchOptions, FetchTarget, Fetched, FetchedPartition, LATEST, OffsetAndTimestamp,
     fetched_partitions,
 };
 use ottla::client::fetch_session::FetchSession;
-use ottla::client::{CallError, Client, Topic};
+use ottla::client::{CallError, Client, Topic, check_error_code};
 use ottla::env::Env;
 use ottla::env::clock::Clock;
 use ottla::protocol::error::ErrorCode;
+use ottla::protocol::messages::list_offsets_request::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
 use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
 use ottla::protocol::records::batch::Batch;
 use ottla::protocol::wire::Text;
@@ -382,6 +386,42 @@ impl<'a, E: Env> ConsumerClient<'a, E> {
         Ok(found)
     }
 
+    /// These topics have no transactions, so the last stable offset is the high watermark.
+    async fn list_stable_end(&mut self, topic: &Topic, partition: u32) -> Result<(), CallError> {
+        let wanted = ListOffsetsPartition {
+            partition_index: partition as i32,
+            current_leader_epoch: topic.leader_epoch(partition).0,
+            timestamp: LATEST,
+        };
+        let request = ListOffsetsRequest {
+            replica_id: -1,
+            isolation_level: READ_COMMITTED,
+            topics: vec![ListOffsetsTopic {
+                name: Text::new(&topic.name),
+                partitions: vec![wanted],
+            }],
+            ..ListOffsetsRequest::default()
+        };
+        let leader = topic.leaders.get(partition as usize).ok_or(CallError::IncompleteResponse)?;
+
+        let asked = self.workload.now();
+        let response = self.client.call(*leader, &request).await?;
+        let found = response.topics.first().and_then(|topic| topic.partitions.first());
+        let found = found.ok_or(CallError::IncompleteResponse)?;
+        check_error_code(found.error_code)?;
+
+        let listed = HistoryEvent::Listed {
+            topic: topic_label(topic),
+            partition,
+            timestamp: LATEST,
+            offset: Some(found.offset),
+            found_ms: None,
+            asked,
+        };
+        self.workload.add(self.name, listed);
+        Ok(())
+    }
+
     /// Fails if the name is another topic's at the leader. What other brokers know may be older or newer.
     async fn check_incarnation(&mut self, topic: &Topic, partition: u32) -> Result<(), CallError> {
         let index = self.workload.plan.topics.iter().position(|other| other.name == topic.name);
@@ -413,6 +453,11 @@ impl<'a, E: Env> ConsumerClient<'a, E> {
             let Some(topic) = self.topics.get(&id).cloned() else { continue };
             let found = match to {
                 Seek::Restart => Some(position.at),
+                Seek::LookAtEnds => {
+                    self.list(&topic, partition, EARLIEST).await?;
+                    self.list_stable_end(&topic, partition).await?;
+                    None
+                }
                 Seek::Start => self.place_at(&topic, partition, EARLIEST).await?,
                 Seek::End => self.place_at(&topic, partition, LATEST).await?,
                 Seek::Back { ms } => {

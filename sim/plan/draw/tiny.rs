@@ -9,7 +9,7 @@ use super::faults::{self, Rhythm};
 use super::{SHORT_RUN_MS_MAX, transactors};
 use crate::net::link::Link;
 use crate::plan::Plan;
-use crate::plan::clients::Interruption;
+use crate::plan::clients::{ConsumerPlan, Interruption, ScheduledSeek, Seek};
 use crate::plan::consumer_members::ConsumerMemberTurn;
 use crate::plan::features::{Feature, Focus};
 use crate::plan::queue::QueueStep;
@@ -53,6 +53,10 @@ const WITH_LAST_KILL: f64 = 0.5;
 
 /// The inspector asks the same questions in each run, and no fault strikes meanwhile.
 const WITH_INSPECTION: f64 = 0.15;
+
+/// A leader that has just taken over answers wrongly only for a moment, so someone must ask often.
+const WITH_LAG_MONITOR: f64 = 0.3;
+const LOOK_EVERY_MS: u64 = 50;
 
 /// The library's consumers are six more clients.
 const WITH_LIBRARY: f64 = 0.25;
@@ -181,6 +185,9 @@ impl Plan {
         self.producers.truncate(if focus == Focus::Metadata { 1 } else { 2 });
         self.consumers = clients::consumers(&|number| stream(3, number), self);
         self.consumers = self.consumers.split_off(self.consumers.len() - 1);
+        if matches!(focus, Focus::Replication | Focus::Tiers) && prng.happens(WITH_LAG_MONITOR) {
+            self.consumers = vec![lag_monitor(self.lasts_ms)];
+        }
         self.admins = swarm.admins(&|number| stream(4, number), self);
         self.admins.truncate(if focus == Focus::Metadata { 2 } else { 1 });
         self.peers = swarm.peers(&|number| stream(5, number), self);
@@ -323,6 +330,22 @@ impl Plan {
                 shorten(ms);
             }
         }
+    }
+}
+
+/// It watches the first topic, which no administrator deletes.
+fn lag_monitor(lasts_ms: u64) -> ConsumerPlan {
+    let times_ms = (0..lasts_ms).step_by((LOOK_EVERY_MS * PACE) as usize);
+    ConsumerPlan {
+        topics: vec![0],
+        sessions: true,
+        rack: None,
+        wait_ms: 0,
+        bytes_min: 0,
+        bytes_max: 64 << 10,
+        pause_ms: LOOK_EVERY_MS,
+        follows: false,
+        turns: times_ms.map(|at_ms| ScheduledSeek { at_ms, to: Seek::LookAtEnds }).collect(),
     }
 }
 
