@@ -37,7 +37,7 @@ const LAYERS: &[(&str, Layers)] = &[
     (
         "sim/world",
         &[
-            &["prng", "trace", "history", "fields"],
+            &["prng", "trace", "history", "fields", "first_values"],
             &["scheduler", "triggers"],
             &["clock", "lateness"],
             &["disk", "net", "store"],
@@ -48,12 +48,12 @@ const LAYERS: &[(&str, Layers)] = &[
     (
         "sim/run",
         &[
-            &["deadline", "coverage"],
+            &["deadline", "coverage", "leaks"],
             &["operator"],
             &["broker", "harness", "nemesis"],
-            &["traffic"],
+            &["traffic", "error_lines"],
             &["proxy"],
-            &["idle", "lasting", "restore"],
+            &["calm", "expiry", "idle", "lasting", "restore"],
             &["drills", "file_sweep"],
             &["run"],
         ],
