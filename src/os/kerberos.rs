@@ -73,6 +73,10 @@ unsafe extern "C" {
     fn krb5_free_context(context: Handle);
 }
 
+unsafe extern "C" {
+    fn atexit(handler: extern "C" fn()) -> c_int;
+}
+
 /// Each call into the library shares this lock. The exit of the process takes it for good.
 static CALLS: RwLock<()> = RwLock::new(());
 
@@ -84,7 +88,7 @@ fn enter_library() -> RwLockReadGuard<'static, ()> {
     static REGISTERED: Once = Once::new();
 
     // SAFETY: the handler does not unwind. It runs before the destructors of shared libraries.
-    REGISTERED.call_once(|| _ = unsafe { libc::atexit(end_calls) });
+    REGISTERED.call_once(|| _ = unsafe { atexit(end_calls) });
     CALLS.read().unwrap_or_else(PoisonError::into_inner)
 }
 
