@@ -48,7 +48,7 @@ pub struct Written<'a> {
     pub image: &'a MetadataImage,
     pub earlier: &'a [Batch],
     pub batch: &'a Batch,
-    /// The log may have refused a write, because the disk has failed one.
+    /// The log may have refused a write, because the disk has failed one, or the ISR was too small.
     pub may_lag: bool,
     /// The time of the run.
     pub at: u64,

@@ -52,7 +52,8 @@ pub fn observe(
         return Ok(());
     };
 
-    let may_lag = !world.disk(node).reasons().is_empty();
+    let needs_replicas = plan.options.get("min.insync.replicas").is_some_and(|count| count != "1");
+    let may_lag = needs_replicas || !world.disk(node).reasons().is_empty();
     let written = Written { plan, image: &image, earlier, batch, may_lag, at };
     match name {
         Some(group::TOPIC) => workload.on_group_deletions(&written),
