@@ -233,6 +233,12 @@ impl State {
             else {
                 continue;
             };
+            // An old log that has no records yet is complete on a replica that has not created it.
+            let name = self.metadata.image().topic_by_id(topic).map(|topic| &*topic.name);
+            if name.is_some_and(|name| end <= self.first_values.offset(name)) {
+                continue;
+            }
+
             for member in new.isr.iter().chain(&new.elr) {
                 let log = Log { node: node_of(*member), topic, partition };
                 // Without one its last copy was destroyed, or the partition is new there.
