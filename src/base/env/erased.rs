@@ -117,6 +117,10 @@ impl Env for DynEnv {
         self.0.bounds[bound as usize]
     }
 
+    fn duration(&self, bound: Bound) -> Duration {
+        Duration::from_millis(self.bound(bound) as u64)
+    }
+
     fn on_branch(&self, branch: Branch) {
         self.0.env.on_branch(branch);
     }
