@@ -32,7 +32,7 @@ const NEVER_DRAWN: [&str; 8] = [
 ];
 
 /// Clients may notice options with one of these words.
-const NOTICED: [&str; 26] = [
+const NOTICED: [&str; 25] = [
     // They decide which requests are refused.
     "acl",
     "console.",
@@ -40,7 +40,6 @@ const NOTICED: [&str; 26] = [
     "expiration",
     "message.",
     "metadata.max.bytes",
-    "reauth",
     "request.max.bytes",
     "streams.max.size",
     "verification",

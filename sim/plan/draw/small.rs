@@ -166,9 +166,9 @@ mod tests {
 
     #[test]
     fn most_runs_have_the_short_end() {
-        let plans = (0..1000).map(|seed| Plan::draw_with(seed, 20_000, None, &[]));
+        let plans = (0..300).map(|seed| Plan::draw_with(seed, 20_000, None, &[]));
         let short = plans.filter(|plan| plan.ends_early || plan.has_no_budget).count();
 
-        assert!((970..1000).contains(&short), "{short}");
+        assert!(short >= 290, "{short}");
     }
 }

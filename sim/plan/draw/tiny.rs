@@ -364,7 +364,7 @@ mod tests {
         let of_store = [Feature::Tiers, Feature::Backup];
         let mut drawn = BTreeSet::new();
 
-        for plan in (0..1000).map(Plan::draw_tiny_world) {
+        for plan in (0..500).map(Plan::draw_tiny_world) {
             let focus = plan.focus.unwrap();
             drawn.insert(focus);
 

@@ -189,7 +189,7 @@ mod tests {
     fn every_kind_of_transaction_is_drawn_for_some_runs() {
         let (mut kinds, mut with, mut late) = (BTreeSet::new(), 0, 0);
         for seed in 0..100 {
-            let plan = Plan::draw_any(seed, 60_000);
+            let plan = Plan::draw_large(seed, 60_000, None, &[]);
             with += u32::from(!plan.transactors.is_empty());
             for transactor in &plan.transactors {
                 kinds.insert(format!("version {}", transactor.version));

@@ -182,14 +182,16 @@ mod tests {
 
     #[test]
     fn the_command_has_all_that_the_run_needs() {
-        let plan = Plan::draw_any(17, 60_000);
-        assert_eq!(command(&plan), "cargo sim replay 17 --time 60");
+        let tiny = Plan::draw_any(17, 60_000);
+        assert_eq!(command(&tiny), "cargo sim replay 17 --time 5");
+        let plan = Plan::draw_any(17, 90_000);
+        assert_eq!(command(&plan), "cargo sim replay 17 --time 90");
         let larger = Plan::draw_with(17, 60_000, Some(7), &[]);
         assert_eq!(command(&larger), "cargo sim replay 17 --time 60 --nodes 7");
         let tiered = Plan::draw_with(16, 60_000, None, &[Feature::Queues, Feature::Tiers]);
         assert_eq!(command(&tiered), "cargo sim replay 16 --time 60 --with tiers,queues");
         let canary = Plan { canary: true, ..plan.clone() };
-        assert_eq!(command(&canary), "cargo sim replay 17 --time 60 --canary");
+        assert_eq!(command(&canary), "cargo sim replay 17 --time 90 --canary");
         let shorter = Plan { lasts_ms: 12_345, ..plan.clone() };
         assert_eq!(command(&shorter), format!("cargo sim replay --plan {FILE}"));
         let other = Plan { faults: vec![], producers: vec![], ..plan };
