@@ -129,7 +129,10 @@ impl Plan {
         plan.draw_disk_health(&mut stream(140, 0));
         faults::add_refused_requests(&mut stream(245, 0), &mut plan);
         plan.draw_bounds(&mut stream(210, 0));
-        plan.draw_unnoticed_options(&mut stream(244, 0));
+        // A model notices each option that shapes a response.
+        if focus != Focus::Protocol {
+            plan.draw_unnoticed_options(&mut stream(244, 0));
+        }
 
         plan.draw_short_end(&mut stream(8, 0));
         plan.skips_inspection = !prng.happens(WITH_INSPECTION);
