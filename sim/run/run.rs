@@ -281,12 +281,7 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
         return check_last_copies().map(|()| Summary::default());
     }
     if budget.is_intact() {
-        wait_until_replicated(&world, &checker).await?;
-        operator.gauges.wait_until_idle(&world, &plan).await.map_err(violation_failure)?;
-        expiry::wait(&world, &checker, &plan).await.map_err(violation_failure)?;
-        if plan.idles {
-            stay_idle(&world, &checker, &plan).await?;
-        }
+        settle(&world, &plan, &observers).await?;
     }
     if plan.last_stop {
         stop_nodes(&world, &operator, &nodes).await?;
@@ -319,6 +314,19 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     let cluster = drills::Cluster { world, plan, checker, operator, tally: remains.drills };
     run_last_steps(cluster, &backup, &workload).await?;
     Ok(summary)
+}
+
+/// Waits for all that a healed cluster must do by itself. The last kill would hide what is stuck.
+async fn settle(world: &World, plan: &Plan, observers: &Observers) -> Result<(), Failure> {
+    let Observers { checker, operator, .. } = observers;
+    wait_until_replicated(world, checker).await?;
+    operator.gauges.wait_until_idle(world, plan).await.map_err(violation_failure)?;
+    expiry::wait(world, checker, plan).await.map_err(violation_failure)?;
+
+    if plan.idles {
+        stay_idle(world, checker, plan).await?;
+    }
+    Ok(())
 }
 
 /// Has the healed cluster describe itself, and come to rest.
