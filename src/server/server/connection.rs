@@ -192,8 +192,7 @@ impl Connection {
         let idle_max = shared.limits.idle_max;
         let buffer_idle_max = shared.env.duration(Bound::IdleBuffer);
         let mut active = clock.now();
-        let first_look = active.after(buffer_idle_max.min(idle_max));
-        let mut idle_timer = pin!(clock.sleep_until(first_look));
+        let mut idle_timer = pin!(clock.sleep_until(active.after(buffer_idle_max.min(idle_max))));
         let mut shutdown = pin!(self.ending());
         let mut buffer_freed = false;
         let mut progress = self.progress(active);
