@@ -200,7 +200,7 @@ bounds! {
         CompactionRetry = 60 * SECOND, from 100;
         /// How long the metadata waits for the deletion of logs. On a full disk a deletion first
         /// frees whole logs.
-        DeletionWait = 5 * SECOND, from 1;
+        DeletionWait = 5 * SECOND, from 500;
         /// The pause after the deletion of a log has failed.
         DeletionRetry = 60 * SECOND, from 100;
         /// The first run of retention waits until the start is over.
