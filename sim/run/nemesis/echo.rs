@@ -14,7 +14,6 @@ use ottla::protocol::messages::write_txn_markers_request::WriteTxnMarkersRequest
 use ottla::protocol::records::batch::Batch;
 use ottla::protocol::wire::Records;
 use ottla::types::TopicId;
-use ottla::types::bound::Bound;
 use tokio::io::AsyncWriteExt;
 
 use super::Nemesis;
@@ -54,9 +53,7 @@ impl Nemesis {
 
         let frame = RequestFrame::decode(request.frame.slice(4..)).ok()?;
         // A partition that has let the producer expire takes the echo for a new batch.
-        let checks_soon = self.plan.bounds.contains_key(&Bound::ProducerExpirationInterval);
-        let forgets_producers =
-            (checks_soon || self.plan.has_leaps()) && self.plan.producers_expire();
+        let forgets_producers = self.plan.producers_expire();
         let condition =
             condition(frame, &|topic| forgets_producers || self.may_be_recreated(topic))?;
         let after_ms_max = *fault.prng.pick(&[10, 1000, 3000, 10_000]);
