@@ -47,15 +47,13 @@ macro_rules! define_drills {
 table::drill_table!(define_drills);
 
 /// Drills that a sweep or a general checker covers, with the ones that run where a plan or a command names them.
-pub const FORMER_NAMES: [(&str, Drill); 8] = [
+pub const FORMER_NAMES: [(&str, Drill); 6] = [
     ("retries_after_restart", Drill::Sequences),
     ("crash_loop", Drill::TornTails),
     ("cut_after_retention", Drill::RetryAfterRetention),
     ("voter_removal", Drill::KraftUpgrade),
     ("failing_truncation", Drill::FailedTruncationSync),
     ("failing_deletion", Drill::FailingRemovals),
-    ("connection_limits", Drill::MemoryLimits),
-    ("session_limits", Drill::MemoryLimits),
 ];
 
 pub(super) fn read_drills<'de, D: serde::Deserializer<'de>>(

@@ -1,5 +1,6 @@
 //! Some plans have an authorizer, and clients that log in while their rights change.
 
+use crate::plan::drills::Drill;
 use ottla::security::acl::Operation;
 
 use crate::plan::Plan;
@@ -42,6 +43,8 @@ pub fn add(prng: &mut Prng, plan: &mut Plan) {
     if plan.has_wrong_addresses() || !plan.draws(Feature::Logins, WITH_TENANTS, prng) {
         return;
     }
+    // Beside a second listener, the first one is that of the brokers, which has no limit.
+    plan.drills.retain(|drill| *drill != Drill::ConnectionLimits);
     let count = prng.between(1..4) as usize;
     plan.tenants = (0..count as u64).map(|index| tenant(&mut prng.fork(index), plan)).collect();
     let (mut added, mut at_ms) = (vec![], 0);

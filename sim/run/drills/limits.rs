@@ -1,18 +1,26 @@
 //! Drills in which one node runs with small limits, and clients reach them.
 
+use std::time::Duration;
+
 use ottla::client::ClientOptions;
 use ottla::client::connection::Connection;
+use ottla::client::fetch::{FetchOptions, FetchTarget};
+use ottla::client::fetch_session::request_without_session;
 use ottla::env::Env;
 use ottla::env::erased::DynEnv;
 use ottla::env::net::{Conn, Net};
 use ottla::metadata::image::ConfigResource;
-use ottla::protocol::error::ErrorCode::{TopicDeletionDisabled, UnknownTopicOrPartition};
+use ottla::protocol::error::ErrorCode::{
+    FetchSessionIdNotFound, FetchSessionTopicIdError, TopicDeletionDisabled,
+    UnknownTopicOrPartition,
+};
 use ottla::protocol::messages::create_topics_request::CreatableTopic;
 use ottla::protocol::messages::delete_topics_request::DeleteTopicsRequest;
 use ottla::protocol::messages::describe_configs_request::DescribeConfigsRequest;
 use ottla::protocol::messages::fetch_request::FetchRequest;
 use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
 use ottla::protocol::wire::Text;
+use ottla::types::Offset;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::admin::describe;
@@ -23,6 +31,8 @@ use crate::workload::BROKER_PORT;
 
 /// How long a peer may stall within a request or a response while nobody waits for its memory.
 const STALL_MS: u64 = 60_000;
+/// After this time a fetch session gives way to a new one.
+const SESSION_IDLE_MS: u64 = 120_000;
 
 impl Drills {
     /// Stops one node after the other in order, and starts it with these options on top of those of the plan.
@@ -35,6 +45,34 @@ impl Drills {
             within!(self, PATIENCE_MS, self.is_healthy());
         }
         Ok(())
+    }
+
+    pub(super) async fn connection_limits(&mut self) -> Outcome {
+        self.create(&[0], &[]).await?;
+        for option in ["max.connections", "max.connections.per.ip"] {
+            self.restart_with(&[(option, "2")]).await?;
+            let (first, _second) = (self.connect().await?, self.connect().await?);
+            expect(&format!("a third one with {option}=2"), self.connect().await.is_ok(), false)?;
+            drop(first);
+            within!(self, PROMPT_MS, self.connect().await.is_ok());
+        }
+        let limits = [("connections.max.idle.ms", "5000"), ("socket.request.max.bytes", "10000")];
+        self.restart_with(&limits).await?;
+        for (bytes, is_taken) in [(9000, true), (10_000, false)] {
+            expect(&format!("{bytes} bytes"), self.produce(0, bytes).await.is_ok(), is_taken)?;
+        }
+        let mut idle = self.connect().await?;
+        for (idle_ms, is_open) in [(4000, true), (4000, true), (7000, false)] {
+            self.sleep(idle_ms).await;
+            let answer = idle.call(&MetadataRequest::default(), Duration::from_secs(1)).await;
+            expect(&format!("open after {idle_ms} ms"), answer.is_ok(), is_open)?;
+        }
+        self.restart_with(&[]).await?;
+        let begun_ms = self.now_ms();
+        self.stall_in_frame(100, 20).await?;
+        let waited_ms = self.now_ms() - begun_ms;
+        let is_in_time = (STALL_MS * 9 / 10..STALL_MS * 5 / 4).contains(&waited_ms);
+        expect(&format!("half a request is dropped after {waited_ms} ms"), is_in_time, true)
     }
 
     /// Requests wait for memory in turn. Peers that hold it without progress lose their connections.
@@ -82,6 +120,29 @@ impl Drills {
         }
         expect("responses waited for a peer that reads nothing", are_all_read, false)?;
         within!(self, PROMPT_MS, self.call(0, &large).await.is_ok());
+        self.restart_with(&[]).await
+    }
+
+    /// A full cache gives no new fetch sessions, until one has been idle for long (KIP-227).
+    pub(super) async fn session_limits(&mut self) -> Outcome {
+        self.restart_with(&[("max.incremental.fetch.session.cache.slots", "1")]).await?;
+        self.create(&[0], &[]).await?;
+        let topic = self.client(0).topic(&self.topic).await.map_err(text)?;
+        let options = FetchOptions { wait_ms_max: 0, ..FetchOptions::default() };
+        let full = request_without_session(&[FetchTarget::new(&topic, 0, Offset(0))], &options);
+        let (to, full) = (Target::broker(0), FetchRequest { session_epoch: 0, ..full });
+        let open = async || self.expect_ok(to, &full).await.map(|response| response.session_id);
+        let session_id = open().await?;
+        let next = |session_epoch| FetchRequest { session_id, session_epoch, ..Default::default() };
+        self.expect_ok(to, &next(1)).await?;
+        self.sleep(SESSION_IDLE_MS * 9 / 10).await;
+        expect("a session in a full cache", open().await?, 0)?;
+        self.sleep(SESSION_IDLE_MS / 5).await;
+        let second = open().await?;
+        expect("a session instead of an idle one", second != 0, true)?;
+        self.expect_error(to, &next(2), FetchSessionIdNotFound).await?;
+        let by_name = FetchRequest { session_id: second, ..next(1) };
+        self.expect_error(to.version(12), &by_name, FetchSessionTopicIdError).await?;
         self.restart_with(&[]).await
     }
 
