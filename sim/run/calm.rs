@@ -206,6 +206,8 @@ fn own_timeouts(plan: &Plan, role: Role) -> Option<Duration> {
 
     let members = plan.streams.as_ref().map_or(0, |streams| streams.members.len());
     let own = match role {
+        // A batch for a topic that was deleted is retried until its delivery times out.
+        Role::Producer(index) if plan.is_deleted(plan.producers[index].topic) => return None,
         Role::Producer(_) | Role::Consumer(_) => Duration::ZERO,
         Role::Member(_) | Role::ConsumerMember(_) => group,
         Role::Streams(index) if index < members => group,
