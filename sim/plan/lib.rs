@@ -16,11 +16,11 @@
 //!
 //! # What a seed draws
 //!
-//! Of 100 seeds, 94 draw a tiny world (`plan/draw/tiny.rs`): one subsystem on one node or three, a
+//! Of 100 seeds, 88 draw a tiny world (`plan/draw/tiny.rs`): one subsystem on one node or three, a
 //! few clients that hurry, and five seconds of faults. A batch with `--nodes`, `--with` or a `--time`
 //! outside of 5 to 60 has none.
 //!
-//! Two in three of the others draw a small world (`plan/draw/small.rs`). It has three nodes, one partition,
+//! One in three of the others draw a small world (`plan/draw/small.rs`). It has three nodes, one partition,
 //! at most one feature (or a backup with transactions), and sessions of 0.9 s. A short fault
 //! strikes about every second, and a kill may follow at a step of the failover. Its run ends
 //! without the wait for background work. A batch with `--nodes`, `--with` or a `--time` below 5 has

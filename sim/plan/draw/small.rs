@@ -10,8 +10,8 @@ use crate::plan::Plan;
 use crate::plan::features::Feature;
 use crate::prng::{Prng, Subsystem};
 
-/// Of the seeds that are not tiny. Small worlds then take about as much CPU time as large plans.
-const SHARE: f64 = 2.0 / 3.0;
+/// Of the seeds that are not tiny. A small world costs nearly as much as a large plan.
+const SHARE: f64 = 1.0 / 3.0;
 const NODES: usize = 3;
 
 /// A shorter run would end before its first faults.
@@ -169,6 +169,6 @@ mod tests {
         let plans = (0..300).map(|seed| Plan::draw_with(seed, 20_000, None, &[]));
         let short = plans.filter(|plan| plan.ends_early || plan.has_no_budget).count();
 
-        assert!(short >= 290, "{short}");
+        assert!(short >= 280, "{short}");
     }
 }

@@ -16,8 +16,9 @@ use crate::plan::queue::QueueStep;
 use crate::plan::streams::StreamsTurn;
 use crate::prng::{Prng, Subsystem};
 
-/// Tiny worlds cost less, so this share of the seeds gives them about two thirds of the CPU time.
-const SHARE: f64 = 0.94;
+/// This share of the seeds gives them about half of the CPU time. With more, a batch misses the bugs
+/// that a large plan shows at once, because it has all features.
+const SHARE: f64 = 0.88;
 
 const LASTS_MS: u64 = 5000;
 pub(crate) const PACE: u64 = 4;
@@ -57,6 +58,9 @@ const WITH_INSPECTION: f64 = 0.15;
 /// A leader that has just taken over answers wrongly only for a moment, so someone must ask often.
 const WITH_LAG_MONITOR: f64 = 0.3;
 const LOOK_EVERY_MS: u64 = 50;
+
+/// Only there do plain and transactional commits of an offset meet.
+const TRANSACTIONS_WITH_GROUP: f64 = 0.4;
 
 /// The library's consumers are six more clients.
 const WITH_LIBRARY: f64 = 0.25;
@@ -115,6 +119,9 @@ impl Plan {
         plan.is_small = true;
         plan.focus = Some(focus);
         plan.wanted.extend(focus.feature());
+        if focus == Focus::Transactions && stream(263, 0).happens(TRANSACTIONS_WITH_GROUP) {
+            plan.wanted.insert(Feature::Groups);
+        }
         plan.link = Link::FAST;
 
         plan.draw_in_a_hurry(|plan| plan.draw_plain_clients(focus, prng, &stream));
@@ -155,6 +162,8 @@ impl Plan {
     fn draw_plain_clients(&mut self, focus: Focus, prng: &mut Prng, stream: Streams) {
         let mut swarm = Swarm::draw(prng);
         swarm.retention &= focus.is_about_records();
+        // Most of what tiers decide is about retention.
+        swarm.retention |= focus == Focus::Tiers && prng.happens(0.7);
         swarm.peers &= focus == Focus::Log && prng.happens(0.5);
         if focus == Focus::Metadata {
             swarm.admins = true;
@@ -224,6 +233,8 @@ impl Plan {
                 self.add_consumer_members(2..4, prng, &|number| stream(32, number));
             }
             Focus::Transactions => {
+                self.draw_classic_groups(stream);
+                self.members.truncate(1);
                 self.draw_transactions(stream);
                 transactors::keep_two_of_each_kind(&mut self.transactors);
             }
@@ -373,7 +384,7 @@ mod tests {
 
             assert!(!plan.faults.is_empty(), "seed {}", plan.seed);
             for feature in Feature::all().iter().filter(|feature| !of_store.contains(feature)) {
-                assert_eq!(plan.has(*feature), focus.feature() == Some(*feature), "{}", plan.seed);
+                assert_eq!(plan.has(*feature), plan.wanted.contains(feature), "{}", plan.seed);
             }
         }
         assert_eq!(drawn.len(), WEIGHTS.len());
