@@ -37,7 +37,7 @@ pub struct Arguments {
     /// The first of them; drawn when it is not given
     #[arg(long)]
     pub seed: Option<u64>,
-    /// Simulated seconds of faults per seed
+    /// Simulated seconds of faults per seed. Up to 60, most seeds are tiny, and have only 5
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
     pub time: u64,
     /// Nodes of the cluster; drawn when it is not given

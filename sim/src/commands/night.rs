@@ -31,7 +31,7 @@ pub struct Arguments {
     /// The first seed; drawn when it is not given
     #[arg(long)]
     seed: Option<u64>,
-    /// Simulated seconds of faults per seed
+    /// Simulated seconds of faults per seed. Up to 60, most seeds are tiny, and have only 5
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     time: u64,
     /// Processes at once

@@ -34,7 +34,7 @@ pub struct Arguments {
 pub struct PlanSource {
     #[arg(required_unless_present = "plan")]
     seed: Option<u64>,
-    /// Simulated seconds of faults
+    /// Simulated seconds of faults. Up to 60, most seeds are tiny, and have only 5
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=u64::from(u32::MAX)))]
     time: u64,
     /// Nodes of the cluster; drawn when it is not given
