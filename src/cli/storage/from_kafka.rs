@@ -5,7 +5,7 @@
 
 use std::fmt;
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io::{self, BufReader, Read, Seek};
 use std::path::{Path, PathBuf};
 
 use ottla_base::env::Env;
@@ -17,12 +17,15 @@ use ottla_config::config::builder::StartupConfig;
 use ottla_config::metadata::image::MetadataImage;
 use ottla_config::metadata::record::{METADATA_VERSION, MetadataVersion};
 use ottla_controller::controller::features;
+use ottla_protocol::records::batch::{BatchHeader, HEADER_BYTES};
 use ottla_storage::directory::error::{DirectoryError, io_error};
 use ottla_storage::directory::meta_properties::MetaProperties;
 use ottla_storage::directory::name::{LogState, METADATA_TOPIC, TopicPartition};
 use ottla_storage::directory::{from_kafka, offset_checkpoint};
 use ottla_storage::log::old_format;
 use serde::Serialize;
+
+use crate::progress;
 
 /// The level of 4.0-IV0. A cluster below it may still run Kafka 3.
 const KAFKA_4: MetadataVersion = MetadataVersion(22);
@@ -84,6 +87,7 @@ pub fn inspect(
     }
 
     let elsewhere = env.disk().foreign_dirs(directory).map_err(io_error("look at", directory))?;
+    let bar = progress::items(logs.len() as u64).with_message("reading partitions");
     for (log, topic) in logs {
         if elsewhere.contains(&log) {
             found.obstacles.push(DirectoryError::OtherFileSystem { path: log.clone() });
@@ -96,6 +100,7 @@ pub fn inspect(
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => found.obstacles.push(io_error("read", &log)(error)),
         }
+        bar.inc(1);
     }
     Ok(found)
 }
@@ -108,13 +113,30 @@ fn newest_old_segment(env: &DynEnv, log: &Path) -> io::Result<Option<PathBuf>> {
             opened => opened?,
         };
 
-        let mut head = Vec::new();
-        file.take(old_format::HEAD_BYTES.into()).read_to_end(&mut head)?;
-        if old_format::begins_with_message(&head) {
+        if has_old_message(file)? {
             return Ok(Some(path));
         }
     }
     Ok(None)
+}
+
+/// Reads the header of each batch, for which a start has no time. Old messages follow newer ones
+/// if the format of a topic was lowered, or if its leaders had different formats.
+fn has_old_message(segment: impl Read + Seek) -> io::Result<bool> {
+    let mut reader = BufReader::new(segment);
+    let mut head = Vec::new();
+    loop {
+        head.clear();
+        reader.by_ref().take(HEADER_BYTES as u64).read_to_end(&mut head)?;
+
+        let Ok(batch) = BatchHeader::parse(&head) else { break };
+        reader.seek_relative(i64::from(batch.size_bytes()) - HEADER_BYTES as i64)?;
+    }
+
+    // The batches also end with the file, and where Kafka is still writing.
+    let missing_bytes = u64::from(old_format::HEAD_BYTES) - head.len() as u64;
+    reader.take(missing_bytes).read_to_end(&mut head)?;
+    Ok(old_format::begins_with_message(&head))
 }
 
 /// What the metadata has that a start refuses.
@@ -159,6 +181,7 @@ pub fn changed_defaults(start: &StartupConfig, image: &MetadataImage) -> Vec<Cha
 mod tests {
     use ottla_config::config::builder::ConfigBuilder;
     use ottla_config::config::layers::Origin;
+    use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 
     use super::*;
 
@@ -166,6 +189,49 @@ mod tests {
         let mut image = MetadataImage::default();
         image.features.insert(METADATA_VERSION.into(), level);
         image
+    }
+
+    fn batch_of(records: usize) -> Vec<u8> {
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        for _ in 0..records {
+            builder.push(NewRecord::default());
+        }
+        builder.build().to_vec()
+    }
+
+    /// A message of format 1 without a value. Nothing here reads its checksum.
+    fn old_message(key_bytes: u16) -> Vec<u8> {
+        let mut message = vec![0_u8; 8];
+        message.extend((22 + i32::from(key_bytes)).to_be_bytes());
+        message.extend([0_u8, 0, 0, 0, 1, 0]);
+        message.extend([0_u8; 8]);
+        message.extend(i32::from(key_bytes).to_be_bytes());
+        message.extend(vec![b'k'; key_bytes.into()]);
+        message.extend([0xff_u8; 4]);
+        message
+    }
+
+    fn is_found(parts: &[&[u8]]) -> bool {
+        has_old_message(io::Cursor::new(parts.concat())).unwrap()
+    }
+
+    #[test]
+    fn old_messages_are_found_anywhere_in_a_segment() {
+        let small = batch_of(1);
+        let large = batch_of(5000);
+
+        for key_bytes in [0, 100, 10_000] {
+            let old = old_message(key_bytes);
+            assert!(is_found(&[&old, &small]), "first, with a key of {key_bytes}");
+            assert!(is_found(&[&small, &large, &old, &small]), "inside, with a key of {key_bytes}");
+            assert!(is_found(&[&large, &small, &old]), "last, with a key of {key_bytes}");
+        }
+
+        assert!(!is_found(&[]));
+        assert!(!is_found(&[&small, &large, &[0; 5000]]), "a preallocated segment");
+        for written in 0..=small.len() {
+            assert!(!is_found(&[&large, &small[..written]]), "{written} bytes of the last batch");
+        }
     }
 
     #[test]
