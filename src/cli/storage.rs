@@ -327,6 +327,17 @@ fn found_directories(paths: &[&PathBuf]) -> String {
     format!("Found log {noun}:\n{}", lines.concat())
 }
 
+fn found_metadata(properties: &MetaProperties) -> String {
+    let text = properties.render();
+    let pairs: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
+    format!("Found metadata: {{{}}}\n", pairs.join(", "))
+}
+
+fn listed_defaults(defaults: &[from_kafka::ChangedDefault]) -> String {
+    let lines: Vec<String> = defaults.iter().map(|default| format!("  {default}\n")).collect();
+    format!("Defaults that change from Kafka to Ottla:\n{}", lines.concat())
+}
+
 /// The words are those of Kafka's tool, because scripts search for them.
 fn info(start: &StartupConfig, json: bool) -> Result<(), Failure> {
     let mut paths = startup::paths(&start.config);
@@ -386,20 +397,20 @@ fn info(start: &StartupConfig, json: bool) -> Result<(), Failure> {
         output.text(&found_directories(&found))?;
     }
     if let Some(properties) = first {
-        let text = properties.render();
-        let pairs: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
-        output.text(&format!("Found metadata: {{{}}}\n", pairs.join(", ")))?;
+        output.text(&found_metadata(&properties))?;
     }
 
     if has_run_kafka && !defaults.is_empty() {
-        let lines: Vec<String> = defaults.iter().map(|default| format!("  {default}\n")).collect();
-        output.text(&format!("Defaults that change from Kafka to Ottla:\n{}", lines.concat()))?;
+        output.text(&listed_defaults(&defaults))?;
     }
 
     durability::warnings(&start.layers).iter().for_each(|line| output::warn(line));
     match &image {
         Ok(image) => {
             problems.extend(from_kafka::obstacles_in(image));
+            if has_run_kafka {
+                problems.extend(from_kafka::tiered_topics(image));
+            }
             problems.extend(check_settings(start, image));
         }
         // This is the check before a migration, which must not pass for what it has not seen.

@@ -6,6 +6,7 @@
 use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Seek};
+use std::ops::Bound;
 use std::path::{Path, PathBuf};
 
 use ottla_base::env::Env;
@@ -14,6 +15,7 @@ use ottla_base::env::erased::DynEnv;
 use ottla_base::types::NodeId;
 use ottla_config::config::broker::BROKER_OPTIONS;
 use ottla_config::config::builder::StartupConfig;
+use ottla_config::config::store::TIERED;
 use ottla_config::metadata::image::MetadataImage;
 use ottla_config::metadata::record::{METADATA_VERSION, MetadataVersion};
 use ottla_controller::controller::features;
@@ -29,6 +31,9 @@ use crate::progress;
 
 /// The level of 4.0-IV0. A cluster below it may still run Kafka 3.
 const KAFKA_4: MetadataVersion = MetadataVersion(22);
+
+/// Kafka's tiered storage lists its objects in this topic. Our own tiers have no such topic.
+const REMOTE_LOG_METADATA: &str = "__remote_log_metadata";
 
 /// The options of ours whose defaults Kafka 4 has changed, with their defaults in Kafka 3.9.
 const KAFKA_3_DEFAULTS: [(&str, &str); 3] = [
@@ -153,6 +158,28 @@ pub fn obstacles_in(image: &MetadataImage) -> Vec<String> {
     unfinished.map(|error| error.to_string()).into_iter().chain(unsupported).collect()
 }
 
+/// A line for each topic that may have records in Kafka's tiered storage, for a node that has run
+/// Kafka last.
+pub fn tiered_topics(image: &MetadataImage) -> Vec<String> {
+    if image.topic(REMOTE_LOG_METADATA).is_none() {
+        return Vec::new();
+    }
+
+    let mut lines = Vec::new();
+    for topic in image.topics_by_name(Bound::Unbounded) {
+        let name = &topic.name;
+        let value = image.topic_config(name, TIERED).unwrap_or_default();
+        if value.trim().eq_ignore_ascii_case("true") {
+            lines.push(format!(
+                "topic {name} uses Kafka's tiered storage, whose objects Ottla does not read. Copy \
+                 it to a topic without tiers, or give up the records that only the store has: set \
+                 {TIERED}=false and remote.log.delete.on.disable=true with Kafka"
+            ));
+        }
+    }
+    lines
+}
+
 /// The options that nothing sets for this node, and whose defaults are not Kafka's.
 pub fn changed_defaults(start: &StartupConfig, image: &MetadataImage) -> Vec<ChangedDefault> {
     let node = NodeId(start.config.node_id);
@@ -179,9 +206,14 @@ pub fn changed_defaults(start: &StartupConfig, image: &MetadataImage) -> Vec<Cha
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::types::TopicId;
     use ottla_config::config::builder::ConfigBuilder;
     use ottla_config::config::layers::Origin;
+    use ottla_config::metadata::image::ConfigResource;
+    use ottla_protocol::messages::config_record::ConfigRecord;
+    use ottla_protocol::messages::topic_record::TopicRecord;
     use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+    use ottla_protocol::wire::Text;
 
     use super::*;
 
@@ -232,6 +264,31 @@ mod tests {
         for written in 0..=small.len() {
             assert!(!is_found(&[&large, &small[..written]]), "{written} bytes of the last batch");
         }
+    }
+
+    fn add_topic(image: &mut MetadataImage, name: &str, id: u8, tiered: &str) {
+        let topic = TopicRecord { name: Text::new(name), topic_id: TopicId([id; 16]) };
+        image.apply(&topic.into(), 0).unwrap();
+
+        let option = ConfigRecord {
+            resource_type: ConfigResource::TOPIC,
+            resource_name: Text::new(name),
+            name: Text::new(TIERED),
+            value: Some(Text::new(tiered)),
+        };
+        image.apply(&option.into(), 0).unwrap();
+    }
+
+    #[test]
+    fn only_topics_in_the_tiered_storage_of_kafka_are_named() {
+        let mut image = image_at(KAFKA_4.0);
+        add_topic(&mut image, "clicks", 1, "true");
+        add_topic(&mut image, "orders", 2, "false");
+        assert_eq!(tiered_topics(&image), [""; 0]);
+
+        add_topic(&mut image, REMOTE_LOG_METADATA, 3, "false");
+        let [line] = &tiered_topics(&image)[..] else { panic!("one is expected") };
+        assert!(line.starts_with("topic clicks "), "{line}");
     }
 
     #[test]
