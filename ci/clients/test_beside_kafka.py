@@ -4,6 +4,8 @@ import pytest
 from confluent_kafka import Consumer, Producer
 
 from clusters import ask, elect_preferred, leaders, partitions, reassign, wait_until
+from commands import ottla
+from . import old_topic
 from .conftest import create_topic
 from writers import Writer, check, read_all, wait_until_all_advance
 
@@ -16,6 +18,13 @@ OPTIONS = {
     # Kafka's controller lets a broker in again only when the session of its last life is over.
     "broker.session.timeout.ms": 3000,
     "broker.heartbeat.interval.ms": 1000,
+    **old_topic.BROKER_OPTIONS,
+}
+# Files of Kafka 3 often have these, and Kafka 4 has dropped them.
+DROPPED_OPTIONS = {
+    "log.message.format.version": "3.0",
+    "log.message.timestamp.difference.max.ms": 86_400_000,
+    "offsets.commit.required.acks": -1,
 }
 
 pytestmark = pytest.mark.usefixtures("java")
@@ -56,6 +65,15 @@ def lead_in_turn(cluster, topic, writers, first, second):
             raise AssertionError(f"{leader} leads: {failures} {known}\n{cluster.log_tail()}") from stall
 
 
+def lead_old_topic(cluster, old, leader):
+    node = cluster.nodes[leader]
+    reassign(node, old_topic.NAME, {0: [leader, *(other for other in cluster.nodes if other != leader)]})
+    cluster.wait_until_in_sync(old_topic.NAME)
+    elect_preferred(node, old_topic.NAME)
+    wait_until(lambda: leaders(node, old_topic.NAME) == {0: leader})
+    old.check(node)
+
+
 def consume(cluster, group, topic, count):
     """The next records of the group, which it then has done with."""
     config = {"group.id": group, "auto.offset.reset": "earliest", "enable.auto.commit": False}
@@ -91,8 +109,15 @@ def test_a_kafka_takes_a_place_in_a_cluster_of_ottla(new_cluster):
 @pytest.mark.parametrize("kafka", ["kafka", "kafka-3.9", "kafka-3.5"])
 def test_kafka_is_left_without_a_pause(new_cluster, kafka):
     """As docs/migrate.md describes it: each node in turn goes on as Ottla, with its options and its directory."""
-    cluster = new_cluster([kafka] * 3, dynamic=kafka == "kafka", options=OPTIONS).start()
+    is_kafka_3 = kafka != "kafka"
+    options = OPTIONS | (DROPPED_OPTIONS if is_kafka_3 else {})
+    cluster = new_cluster([kafka] * 3, dynamic=not is_kafka_3, options=options).start()
     wait_until(lambda: knows_all_brokers(cluster))
+    old = old_topic.OldTopic(cluster.nodes[2], cluster.address, is_kafka_3)
+    reassign(cluster.nodes[2], old_topic.NAME, {0: [2, 3]})
+    wait_until(lambda: len(partitions(cluster.nodes[2], old_topic.NAME)[0]["isr_nodes"]) == 2)
+    assert old_topic.has_old_index(cluster.nodes[3]) or not is_kafka_3
+
     topic = create_topic(cluster, PARTITIONS, replicas=3, min_insync_replicas=2)
     writers = started_writers(cluster, topic)
     group = f"group-of-{topic}"
@@ -100,9 +125,14 @@ def test_kafka_is_left_without_a_pause(new_cluster, kafka):
     payments = create_topic(cluster, PARTITIONS, replicas=3)
     pay(cluster, payments)
     for node in list(cluster.nodes):
+        ottla(None, "storage", "info", "--config", cluster.nodes[node].properties)
         cluster.nodes[node].stop()
+        if node == 1:
+            # Kafka begins this reassignment, and it cannot end before the node is back as Ottla.
+            reassign(cluster.nodes[2], old_topic.NAME, {0: [2, 3, 1]})
         cluster.replace(node, "ottla").start()
         cluster.wait_until_in_sync(topic)
+        lead_old_topic(cluster, old, node)
         if node == 1:
             lead_in_turn(cluster, topic, writers, 1, 2)
         wait_until_all_advance(writers)
@@ -110,11 +140,13 @@ def test_kafka_is_left_without_a_pause(new_cluster, kafka):
         pay(cluster, payments)
 
     # The way back. Kafka 4.4 has a test of its own for that.
-    if kafka != "kafka":
+    if is_kafka_3:
         cluster.nodes[3].stop()
         cluster.replace(3, kafka).start()
+        lead_old_topic(cluster, old, 3)
         lead_in_turn(cluster, topic, writers, 3, 1)
 
+    old.commit_and_check(cluster.nodes[1])
     assert len(set(read)) == 400
     assert sum(len(read_all(cluster, payments, partition)) for partition in range(PARTITIONS)) == 40
     finish_and_check(cluster, topic, writers)
