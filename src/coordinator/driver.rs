@@ -315,6 +315,11 @@ impl<S: StateMachine + Default, L: Log> Coordinator<S, L> {
                     "coordinator loaded"
                 );
             }
+            // The log may end its epoch before `resign` is called. The next leader loads it.
+            Err(ReplayFailure::NotCommitted(WriteError::NotLeader)) => {
+                debug!(topic, partition, "the partition was lost while its coordinator loaded");
+                *state = State::Ended;
+            }
             Err(failure) => {
                 error!(topic, partition, error = %failure, "cannot load the coordinator");
                 *state = State::Ended;
