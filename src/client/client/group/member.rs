@@ -325,8 +325,12 @@ async fn share_out<E: Env>(
     }
     let names: BTreeSet<&String> = members.iter().flat_map(|member| &member.topics).cold_collect();
     let names: Vec<String> = names.into_iter().cloned().collect();
+
+    // JoinGroup may have used up the caller's time for retries, and a broker may have closed an idle connection
+    // meanwhile. The whole group waits for this member.
+    let topics = client.retry(async |client| client.describe_topics(Some(&names)).await).await?;
     let mut partition_counts = BTreeMap::new();
-    for topic in client.describe_topics(Some(&names)).await? {
+    for topic in topics {
         // A topic that does not exist has no partitions.
         if let Some(name) = topic.name.filter(|_| topic.error_code == 0) {
             partition_counts.insert(name.as_str().to_owned(), topic.partitions.len() as u32);
