@@ -84,8 +84,8 @@ const RULES: &[(Idle, &[&str])] = &[
     // Each restore point leaves a timer behind, and a point may be due before the last timer ends.
     (AtMost(|_| HOLDS_MAX), &["tasks{end-hold}"]),
     (AtMost(|node| node.nodes), &["tasks{quorum-request}", "tasks{watch-broker}"]),
-    // Each fetcher has a connection of its own, for up to four fetchers and two directories.
-    (AtMost(|node| 8 * (node.nodes - 1)), &["tasks{replica-fetcher}"]),
+    // For each leader: up to four fetchers and two directories, with a twin for replicas that are behind.
+    (AtMost(|node| 4 * 2 * 2 * (node.nodes - 1)), &["tasks{replica-fetcher}"]),
 
     (LateOne, &["disk_reserve_intact"]),
     (LateAtMost(|node| FILES_BESIDE + FILES_PER_SEGMENT * node.segments), &["open_files"]),
