@@ -11,7 +11,6 @@ use ottla::types::Offset;
 use super::Invariant::{QuotaLimitsRate, QuotaTakesNoMore};
 use super::Violation;
 
-const BURST: Duration = Duration::from_secs(10);
 /// More than any simulated clock drifts.
 const DRIFT: f64 = 1.1;
 const ROUNDING: Duration = Duration::from_millis(5);
@@ -26,6 +25,8 @@ pub struct Charge {
 /// The requests of one kind.
 pub struct Ledger {
     bytes_per_second: u64,
+    /// A client may use its quota for so long a time at once.
+    burst: Duration,
     charges: Vec<Charge>,
     /// Earlier charges may have gone to another broker, or to another process.
     first_of_connection: usize,
@@ -34,8 +35,14 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    pub fn new(bytes_per_second: u64) -> Ledger {
-        Ledger { bytes_per_second, charges: vec![], first_of_connection: 0, unanswered_bytes: 0 }
+    pub fn new(bytes_per_second: u64, burst: Duration) -> Ledger {
+        Ledger {
+            bytes_per_second,
+            burst,
+            charges: vec![],
+            first_of_connection: 0,
+            unanswered_bytes: 0,
+        }
     }
 
     pub fn on_connected(&mut self) {
@@ -81,7 +88,7 @@ impl Ledger {
 
     fn debt(&self, bytes: u64, passed: Duration) -> Duration {
         Duration::from_micros(bytes * 1_000_000 / self.bytes_per_second)
-            .saturating_sub(BURST + passed)
+            .saturating_sub(self.burst + passed)
     }
 }
 
@@ -117,6 +124,8 @@ impl Mute {
 mod tests {
     use super::*;
 
+    const BURST: Duration = Duration::from_secs(10);
+
     fn charge(bytes: u64) -> Charge {
         Charge {
             sent_at: Duration::ZERO,
@@ -128,7 +137,7 @@ mod tests {
     #[test]
     fn a_pause_is_neither_shorter_nor_longer_than_the_debt() {
         let broken = |bytes, seconds| {
-            Ledger::new(100)
+            Ledger::new(100, BURST)
                 .on_answered(charge(bytes), Duration::from_secs(seconds))
                 .err()
                 .map(|violation| violation.invariant)

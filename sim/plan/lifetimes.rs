@@ -83,7 +83,7 @@ impl Plan {
         self.options.contains_key("transaction.state.log.num.partitions")
     }
 
-    fn number(&self, option: &str) -> Option<u64> {
+    pub(crate) fn number(&self, option: &str) -> Option<u64> {
         self.options.get(option)?.parse().ok()
     }
 

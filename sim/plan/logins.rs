@@ -1,5 +1,7 @@
 //! Plans in which the nodes and the ordinary clients log in, and one client has a quota that bites.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
@@ -79,6 +81,13 @@ impl Plan {
     /// Whether the nodes have an authorizer, and a listener with logins.
     pub fn is_secured(&self) -> bool {
         self.has_users() || !self.operations.is_empty()
+    }
+
+    /// A client may use its quota for so long a time at once: all samples but the newest, and at least one.
+    pub fn quota_burst(&self) -> Duration {
+        let samples = self.number("quota.window.num").unwrap_or(11);
+        let sample_seconds = self.number("quota.window.size.seconds").unwrap_or(1);
+        Duration::from_secs(samples.saturating_sub(1).max(1) * sample_seconds)
     }
 
     pub(super) fn has_users(&self) -> bool {

@@ -58,12 +58,13 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str) {
     if !workload.logins().contains_key(name) {
         return;
     }
+    let ledger = || Ledger::new(plan.bytes_per_second(), workload.plan.quota_burst());
     let mut metered = Metered {
         workload,
         name,
         client: workload.client(env, name),
-        produced: Ledger::new(plan.bytes_per_second()),
-        fetched: Ledger::new(plan.bytes_per_second()),
+        produced: ledger(),
+        fetched: ledger(),
         offset: 0,
     };
 
