@@ -1,4 +1,4 @@
-"""A broker that began with ZooKeeper goes through Kafka's migration to KRaft, and then to Ottla and back."""
+"""Brokers that use ZooKeeper: the commands work against them, and they can move to Ottla by way of KRaft."""
 
 import re
 import subprocess
@@ -7,7 +7,7 @@ import tempfile
 import brokers
 import kafka_jars
 import pytest
-from clusters import KINDS, Kafka39Node, wait_until
+from clusters import KINDS, Kafka39Node, KafkaNode, wait_until
 from commands import ottla, rows
 
 from . import old_topic
@@ -20,6 +20,10 @@ class ZooKeeper(Kafka39Node):
     def command(self):
         main = "org.apache.zookeeper.server.ZooKeeperServerMain"
         return kafka_jars.java(self.jars, main, self.properties, heap="-Xmx64m -XX:TieredStopAtLevel=1")
+
+
+class Kafka28Node(KafkaNode):
+    jars = "server-2.8"
 
 
 def configure(node, options):
@@ -37,11 +41,58 @@ def storage_info(node, code=0):
     return ottla(None, "storage", "info", "--config", node.directory / "server.properties", code=code)
 
 
-def test_a_broker_from_zookeeper_moves_with_its_disk_and_back(keep):
-    zookeeper = keep(ZooKeeper(tempfile.mkdtemp(prefix="zookeeper-")))
+@pytest.fixture
+def zookeeper(keep):
+    server = keep(ZooKeeper(tempfile.mkdtemp(prefix="zookeeper-")))
+    server.port = brokers.free_port()
+    where = {"dataDir": server.data, "clientPortAddress": server.host, "clientPort": server.port}
+    launch(configure(server, where | {"admin.enableServer": "false"}))
+    return server
+
+
+def test_the_commands_work_against_kafka_2_8_whose_topics_have_no_ids(keep, zookeeper):
+    broker = keep(Kafka28Node(tempfile.mkdtemp(prefix="broker-")))
+    broker.port = brokers.free_port()
+    options = {
+        "broker.id": 1,
+        "zookeeper.connect": zookeeper.address,
+        "inter.broker.protocol.version": "2.7",
+        "listeners": f"PLAINTEXT://{broker.address}",
+        "log.dirs": broker.data,
+        "group.initial.rebalance.delay.ms": 0,
+        "offsets.topic.num.partitions": 1,
+        "offsets.topic.replication.factor": 1,
+        "authorizer.class.name": "kafka.security.authorizer.AclAuthorizer",
+        "super.users": "User:ANONYMOUS",
+    }
+    configure(broker, options).start()
+
+    ottla(broker, "topic", "create", "a", "b")
+    for topic in "ab":
+        ottla(broker, "produce", topic, stdin=f"{topic}1\n{topic}2\n")
+    assert sorted(ottla(broker, "consume", "a", "b", "-e").stdout.split()) == ["a1", "a2", "b1", "b2"]
+
+    assert ottla(broker, "consume", "a", "-g", "readers", "-e").stdout.split() == ["a1", "a2"]
+    ottla(broker, "group", "seek", "readers", "--to", "start")
+    assert "lag 2" in ottla(broker, "group", "lag", "readers").stdout
+
+    ottla(broker, "config", "set", "--topic", "a", "retention.ms=123456789")
+    ottla(broker, "user", "add", "alice")
+    ottla(broker, "acl", "allow", "--user", "alice", "--producer", "--topic", "a")
+    ottla(broker, "quota", "set", "--user", "alice", "producer_byte_rate=1MiB")
+    for noun in ("user", "acl", "quota"):
+        wait_until(lambda noun=noun: "alice" in ottla(broker, noun, "list").stdout)
+    assert "123456789" in ottla(broker, "config", "get", "--topic", "a").stdout
+
+    ottla(broker, "cluster", "health")
+    ottla(broker, "topic", "delete", "b", "--yes")
+    wait_until(lambda: [row["topic"] for row in rows(broker, "topic", "list")] == ["a"])
+
+
+def test_a_broker_from_zookeeper_moves_with_its_disk_and_back(keep, zookeeper):
     broker = keep(Kafka39Node(tempfile.mkdtemp(prefix="broker-")))
     controller = keep(Kafka39Node(tempfile.mkdtemp(prefix="controller-")))
-    zookeeper.port, broker.port, controller.port = brokers.free_ports(3)
+    broker.port, controller.port = brokers.free_ports(2)
 
     of_both = {
         "controller.quorum.voters": f"2@{controller.address}",
@@ -70,8 +121,6 @@ def test_a_broker_from_zookeeper_moves_with_its_disk_and_back(keep):
     }
     migrating = {"zookeeper.connect": zookeeper.address, "zookeeper.metadata.migration.enable": "true"}
 
-    where = {"dataDir": zookeeper.data, "clientPortAddress": zookeeper.host, "clientPort": zookeeper.port}
-    launch(configure(zookeeper, where | {"admin.enableServer": "false"}))
     configure(broker, of_broker | migrating | {"broker.id": 1, "inter.broker.protocol.version": "3.9"}).start()
     old = old_topic.OldTopic(broker, broker.address, is_kafka_3=True)
     read = consume(broker, "readers", old_topic.NAME, 20)

@@ -102,7 +102,7 @@ def java(part, class_name, *arguments, heap="-Xmx256m", log_level="error"):
         *(quick_start() if part == "tools" else ["-XX:+UseG1GC"]),
         f"-Dlog.level={log_level}",
         f"-Dlog4j.configuration=file:{RECIPE}/log4j.properties"
-        if part.startswith("server-3")
+        if part.startswith(("server-2", "server-3"))
         else f"-Dlog4j2.configurationFile={RECIPE}/log4j2.properties",
         "-cp",
         classpath(part),
