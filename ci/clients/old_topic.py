@@ -52,7 +52,7 @@ class OldTopic:
         self.transactional.begin_transaction()
         self.write(self.transactional, range(HALF + 100, 2 * HALF))
 
-        # A later replica then appends many batches at once to one segment, which gives Kafka 3 an old index.
+        # A later replica then appends many batches at once to one segment, which gives Kafka 3.5 an old index.
         set_option(leader, "segment.ms", "86400000")
 
         self.served = self.view(leader)

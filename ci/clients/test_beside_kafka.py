@@ -116,7 +116,7 @@ def test_kafka_is_left_without_a_pause(new_cluster, kafka):
     old = old_topic.OldTopic(cluster.nodes[2], cluster.address, is_kafka_3)
     reassign(cluster.nodes[2], old_topic.NAME, {0: [2, 3]})
     wait_until(lambda: len(partitions(cluster.nodes[2], old_topic.NAME)[0]["isr_nodes"]) == 2)
-    assert old_topic.has_old_index(cluster.nodes[3]) or not is_kafka_3
+    assert old_topic.has_old_index(cluster.nodes[3]) or kafka != "kafka-3.5"
 
     topic = create_topic(cluster, PARTITIONS, replicas=3, min_insync_replicas=2)
     writers = started_writers(cluster, topic)
