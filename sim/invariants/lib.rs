@@ -285,6 +285,22 @@ invariants! {
         "the registry serves what a replay of its log gives, before and after compaction",
     ValidationExact "SR6"
         "a topic that validates takes no record without its schema, and refuses no valid one for good",
+    MirrorMatchesSource "MI1"
+        "a record of a copy was committed at that offset of the source, and is aborted only as there, or as listed",
+    MirrorSkipsNothing "MI2"
+        "a copy has each record that the source has below its end, and never goes on behind one that differs",
+    OnlyMirrorAppends "MI3"
+        "only the mirror appends to a copy before its promotion, and never afterwards",
+    MirrorDestroysNothing "MI4"
+        "the mirror changes nothing at the source, shortens no copy, and says why it stops",
+    MirroredIdsApart "MI5"
+        "no producer of a copy's cluster has the id of a mirrored one",
+    OffsetsFollowRecords "MI6"
+        "a group's offset is copied only after all that was written before its commit is stable in the copy",
+    PromotionIsWhole "MI7"
+        "a promotion or failover leaves no mirrored transaction open, and a promotion no record behind",
+    MirrorCatchesUp "MI8"
+        "once healed, a copy reaches the source's end, rounds end, and an idle source is promoted",
     DrillsSucceed "I73"
         "one event in a healthy cluster has the documented outcome, in time",
     FilesReplacedAtomically "I74"
@@ -306,6 +322,7 @@ impl Invariant {
                 | Invariant::DueStateExpires
                 | Invariant::QueueDrains
                 | Invariant::StoreCatchesUp
+                | Invariant::MirrorCatchesUp
                 | Invariant::DrillsSucceed
         )
     }
