@@ -11,6 +11,8 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
+
 use crate::env::disk::{Disk, File, Open};
 use crate::env::{Env, FileOf};
 use crate::log::active_segment::ActiveSegment;
@@ -26,7 +28,7 @@ use crate::log::txn_blocks::TxnBlocks;
 use crate::log::txn_index::{self, AbortedTxn, TxnChecksum};
 use crate::log::unwritten_indexes::UnwrittenIndexes;
 use crate::log::write_error::is_out_of_resources;
-use crate::protocol::records::batch::{BatchHeader, HEADER_BYTES};
+use crate::protocol::records::batch::{Batch, BatchHeader, HEADER_BYTES, NONE};
 use crate::types::Offset;
 
 /// What to read.
@@ -55,6 +57,8 @@ pub struct FileSlice<E: Env> {
     pub aborted_txns: Vec<AbortedTxn>,
     /// The slice is in a closed segment, and a later segment has more records.
     pub has_more: bool,
+    /// The offset behind the first batch, if that is a filler of a mirror, and the reader may go on there.
+    pub after_filler: Option<Offset>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -167,7 +171,15 @@ impl<F: Clone> ActiveSegmentView<F> {
 impl<E: Env> FileSlice<E> {
     pub fn empty() -> FileSlice<E> {
         let (at, len, available) = (0, 0, 0);
-        FileSlice { file: None, at, len, available, aborted_txns: Vec::new(), has_more: false }
+        FileSlice {
+            file: None,
+            at,
+            len,
+            available,
+            aborted_txns: Vec::new(),
+            has_more: false,
+            after_filler: None,
+        }
     }
 }
 
@@ -219,11 +231,20 @@ impl<E: Env> ReadPlan<E> {
             let available = limit_at - from_at;
             let takes_all = available <= request.bytes_max;
             let first_end = if takes_all { None } else { active.recent_batch_end(from_at) };
-            if takes_all || first_end.is_some() {
+            // Only a lookup reads the header of an empty batch, which may be a filler.
+            if takes_all || first_end.is_some_and(|end| end - from_at > HEADER_BYTES as u32) {
                 let len = request.cut(from_at, first_end.unwrap_or(limit_at), limit_at);
                 let (file, at) = ((len > 0).then(|| log.clone()), u64::from(from_at));
                 let (aborted_txns, has_more) = (Vec::new(), false);
-                let slice = FileSlice { file, at, len, available, aborted_txns, has_more };
+                let slice = FileSlice {
+                    file,
+                    at,
+                    len,
+                    available,
+                    aborted_txns,
+                    has_more,
+                    after_filler: None,
+                };
                 return ReadPlan::Ready(slice);
             }
         }
@@ -289,14 +310,14 @@ impl<E: Env> IndexLookup<E> {
     ) -> Result<Option<FileSlice<E>>, ReadError> {
         let view = &self.view;
         let (log, size) = view.open_log(part)?;
-        let (at, first_end) = match known {
+        let (at, first) = match known {
             Some(at) => (u64::from(at), None),
             None => match view.position(part, &log, size, from).await? {
                 // Records are missing here, and the reader must not skip them.
                 Some((at, batch)) if batch.base_offset() > from && !self.has_gaps => {
                     return Err(ReadError::Damaged { base: part.base, at });
                 }
-                Some((at, batch)) => (at, Some(at + u64::from(batch.size_bytes()))),
+                Some((at, batch)) => (at, Some(batch)),
                 None if self.has_gaps && !view.is_shortened(part, &log, size).await? => {
                     return Ok(None);
                 }
@@ -314,15 +335,25 @@ impl<E: Env> IndexLookup<E> {
         if at >= limit_at {
             return Ok(None);
         }
-        let first_end = match first_end {
-            Some(end) => end,
-            None => at + u64::from(first_batch_bytes(part, &log, at, size).await?),
+        let first = match first {
+            Some(first) => first,
+            None => first_header(part, &log, at, size).await?,
         };
+        let first_end = at + u64::from(first.size_bytes());
+        let after_filler = filler_end(&first).filter(|end| *end < self.request.limit);
         let narrow = |position: u64| u32::try_from(position).unwrap_or(u32::MAX);
         let len = self.request.cut(narrow(at), narrow(first_end), narrow(limit_at));
         let (file, available) = ((len > 0).then_some(log), narrow(limit_at - at));
         let has_more = !part.is_active && self.request.limit > part.end;
-        Ok(Some(FileSlice { file, at, len, available, aborted_txns: Vec::new(), has_more }))
+        Ok(Some(FileSlice {
+            file,
+            at,
+            len,
+            available,
+            aborted_txns: Vec::new(),
+            has_more,
+            after_filler,
+        }))
     }
 
     /// The aborted transactions that overlap the slice. Some may begin between its end and the next
@@ -343,14 +374,26 @@ impl<E: Env> IndexLookup<E> {
     }
 }
 
-async fn first_batch_bytes<F: File>(
+/// The offset behind the batch, if it is an empty one with which a mirror has filled a gap. No reader
+/// will verify a filler that is passed, so a corrupt one does not count.
+fn filler_end(batch: &BatchHeader) -> Option<Offset> {
+    let is_empty = batch.body_bytes() == 0 && batch.producer_id().is_none();
+    if !is_empty || batch.max_timestamp_ms() != NONE {
+        return None;
+    }
+
+    let whole = Batch::parse(&Bytes::copy_from_slice(&batch.encode())).ok()?;
+    whole.verify_crc().is_ok().then(|| batch.next_offset())
+}
+
+async fn first_header<F: File>(
     part: &SegmentView,
     log: &F,
     at: u64,
     size: u64,
-) -> Result<u32, ReadError> {
+) -> Result<BatchHeader, ReadError> {
     match BatchScanner::new(log.clone(), at, size).header().await? {
-        Step::Batch(header) => Ok(header.size_bytes()),
+        Step::Batch(header) => Ok(header),
         _ => Err(ReadError::Damaged { base: part.base, at }),
     }
 }

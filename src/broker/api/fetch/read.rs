@@ -53,6 +53,8 @@ const FOLLOWER_WAIT_MIN: Duration = Duration::from_millis(10);
 const MISFITS_MAX: usize = 8;
 /// The same for batches above the limit of their partition, which say nothing of the room.
 const OVERSIZED_MAX: usize = 256;
+/// A read passes so many fillers in a row. A mirror needs one for each 2^30 offsets of a gap.
+const FILLERS_PASSED_MAX: usize = 64;
 
 /// How long a higher high watermark waits for records to travel with. A response of its own would
 /// leave the next record without a waiting fetch, and so cost it a second round trip.
@@ -526,7 +528,20 @@ async fn read(
     requested: &FetchParams,
 ) -> Result<PartitionRead, FetchError> {
     let partition_bytes_max = target.partition_bytes_max.max(0) as u32;
-    let FoundRecords { log, slice } = partition.find_records(requested).await?;
+
+    // KafkaJS advances only by records. It would stay for ever before a filler that ends a segment,
+    // or whose next batch does not fit. So consumers get the gap that the mirror's source had.
+    let mut params = *requested;
+    let mut passed = 0;
+    let FoundRecords { log, slice } = loop {
+        let found = partition.find_records(&params).await?;
+        let may_pass = !params.from_follower && passed < FILLERS_PASSED_MAX;
+        let Some(next) = found.slice.after_filler.filter(|_| may_pass) else { break found };
+        params.fetch_offset = next;
+        params.last_fetched_epoch = None;
+        passed += 1;
+    };
+
     let LogReadInfo {
         high_watermark,
         epoch_start,
@@ -537,7 +552,7 @@ async fn read(
         is_at_end,
         ..
     } = log;
-    partition.report_fetched(requested, high_watermark, &slice);
+    partition.report_fetched(&params, high_watermark, &slice);
     Ok(PartitionRead {
         error: ErrorCode::None,
         high_watermark,
@@ -553,7 +568,7 @@ async fn read(
         has_more: slice.has_more,
         is_at_end,
         file: slice.file,
-        origin: Some(((partition.topic_id, partition.index), requested.fetch_offset)),
+        origin: Some(((partition.topic_id, partition.index), params.fetch_offset)),
         downloaded: None,
         is_downloading: false,
         aborted: requested.read_committed.then_some(slice.aborted_txns),
