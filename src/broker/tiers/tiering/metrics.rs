@@ -22,11 +22,6 @@ const OF_TOPICS: [(&str, &str); 6] = [
 impl Tiering {
     pub(crate) fn write_totals(&self, out: &mut Exposition) {
         let Some(Bucket { meters, .. }) = &self.bucket else { return };
-        // A node that is only a controller never checks the store, so it would seem to fail.
-        if !self.cluster.settings().config.process_roles.iter().any(|role| role == "broker") {
-            return;
-        }
-
         for (name, calls) in [
             ("copy", &meters.put),
             ("fetch", &meters.get),
@@ -62,6 +57,9 @@ impl Tiering {
                 status.manifest.iter().chain(&status.unclaimed).flat_map(|it| it.all_segments());
             uncopied += segments.filter(|it| it.source.is_some()).map(|it| it.bytes).sum::<u64>();
         }
+        // A node that is only a controller never checks the store, so it would seem to fail.
+        is_failing &=
+            self.cluster.settings().config.process_roles.iter().any(|role| role == "broker");
         out.gauge(
             "ottla_object_store_failing",
             "1 if the store is not checked yet, or the last upload of a partition failed.",
