@@ -5,6 +5,7 @@
 
 pub mod codec;
 pub mod config;
+pub mod mirror;
 pub mod proxy;
 pub mod records;
 pub mod recovery;
@@ -29,4 +30,5 @@ pub const TARGETS: &[Target] = &[
     ("json_schema", schemas::json_schema),
     ("registry", schemas::registry),
     ("proxy", proxy::proxy),
+    ("mirror", mirror::mirror),
 ];

@@ -83,6 +83,7 @@ mod list_offsets;
 mod list_transactions;
 mod metadata;
 mod meter;
+mod mirror;
 mod object_store;
 pub mod offloaded;
 mod offset_commit;

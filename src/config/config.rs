@@ -27,6 +27,8 @@ pub mod http;
 mod images;
 pub mod layers;
 pub mod listener;
+#[doc(hidden)]
+pub mod mirror;
 pub mod option;
 #[doc(hidden)]
 pub mod per_listener;

@@ -26,6 +26,7 @@ pub mod features;
 pub mod handle;
 pub mod heartbeat_connections;
 pub mod heartbeat_scans;
+mod mirrors;
 pub mod mutation_quota;
 pub mod partition_change;
 pub mod partitions;

@@ -52,6 +52,8 @@ pub mod frame;
 #[doc(hidden)]
 pub mod layouts;
 pub mod messages;
+#[doc(hidden)]
+pub mod mirror;
 pub mod queue;
 pub mod records;
 pub mod wire;

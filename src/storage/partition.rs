@@ -64,6 +64,7 @@ pub mod leader;
 pub mod led_partition;
 pub mod list_offsets;
 pub mod maintenance;
+pub mod mirror;
 pub mod next_record;
 mod packed;
 pub mod produce;
@@ -91,6 +92,8 @@ pub struct Partition {
     /// The log is being compacted or repaired, and retention must not delete its segments meanwhile.
     is_retention_paused: AtomicBool,
     is_outdated: AtomicBool,
+    /// The topic has `mirror.source`. This changes only under the lock.
+    is_mirrored: AtomicBool,
     /// Set on a broker with a backup.
     cut_gate: OnceLock<Arc<CutGate>>,
     state: Mutex<StoredState>,
@@ -198,6 +201,7 @@ impl Partition {
             cut_gate: OnceLock::new(),
             is_retention_paused: AtomicBool::new(false),
             is_outdated: AtomicBool::new(false),
+            is_mirrored: AtomicBool::new(false),
             state: Mutex::new(StoredState::Unpacked(Box::new(state), Usage::Unlisted)),
         };
         Arc::new(partition)

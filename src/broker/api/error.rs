@@ -15,10 +15,12 @@ use crate::partition::Unavailable;
 use crate::partition::fetch::FetchError;
 use crate::partition::list_offsets::ListOffsetsError;
 use crate::partition::maintenance::DeleteRecordsError;
+use crate::partition::mirror::MirrorError;
 use crate::partition::produce::ProduceError;
 use crate::partition::replica::LeadershipError;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::produce_response::BatchIndexAndErrorMessage;
+use crate::protocol::mirror;
 use crate::protocol::records::batch::BatchHeader;
 use crate::protocol::records::validate::ValidationError;
 use crate::protocol::wire::Text;
@@ -50,7 +52,7 @@ impl From<ErrorCode> for ProduceFailure {
 impl From<ProduceError> for ProduceFailure {
     fn from(error: ProduceError) -> ProduceFailure {
         let code = error.to_code();
-        if let ProduceError::UnknownProducer { .. } = error {
+        if let ProduceError::UnknownProducer { .. } | ProduceError::Mirrored = error {
             // The code alone would mislead whoever reads the log of the client.
             return ProduceFailure { message: Some(Text::from(error.to_string())), ..code.into() };
         }
@@ -77,6 +79,20 @@ impl ToCode for ProduceError {
             ProduceError::NotInTransaction { .. } => ErrorCode::InvalidTxnState,
             // Every client retries after this code, with the same sequences, and knows that nothing was stored.
             ProduceError::UnknownProducer { .. } => ErrorCode::NotEnoughReplicas,
+            // So producers can move to the copy early, and wait there for the promotion.
+            ProduceError::Mirrored => ErrorCode::NotEnoughReplicas,
+        }
+    }
+}
+
+impl ToCode for MirrorError {
+    fn to_code(&self) -> ErrorCode {
+        match self {
+            MirrorError::Produce(error) => error.to_code(),
+            MirrorError::Batch(_) | MirrorError::Codec(_) => ErrorCode::CorruptMessage,
+            MirrorError::NotAMarker => ErrorCode::InvalidRecord,
+            // The mirror looks again, and its next call learns of the promotion.
+            MirrorError::NotAtEnd { .. } | MirrorError::Promoted => mirror::NOT_AT_END,
         }
     }
 }
@@ -255,7 +271,8 @@ impl ToCode for NotHosted {
 pub fn includes_log_start(error: &ProduceError) -> bool {
     match error {
         ProduceError::Leadership(LeadershipError::NotEnoughReplicas { .. })
-        | ProduceError::UnknownProducer { .. } => true,
+        | ProduceError::UnknownProducer { .. }
+        | ProduceError::Mirrored => true,
         ProduceError::Leadership(_)
         | ProduceError::Unavailable(_)
         | ProduceError::NotInTransaction { .. } => false,

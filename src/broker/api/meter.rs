@@ -23,6 +23,7 @@ use crate::metadata::quotas::QuotaKind;
 use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::fetch_request::FetchRequest;
+use crate::protocol::mirror;
 use crate::protocol::wire::{Message, Text};
 use crate::security::acl::Operation;
 use crate::types::Instant;
@@ -79,7 +80,11 @@ pub(super) struct Meter {
 pub(super) fn dispatch(mut request: ReceivedRequest, size: usize) -> Stage {
     let ctx = &request.ctx;
     let clock = ctx.broker.env().clock().clone();
-    let api = request.frame.api;
+    let api = match request.frame.api {
+        // The records of a mirror count as those of a producer.
+        ApiKey::Envelope if mirror::is_call(&request.frame) => ApiKey::Produce,
+        api => api,
+    };
     let is_exempt = match api {
         _ if ctx.client.listener.role == ListenerRole::Controller => true,
         ApiKey::WriteTxnMarkers

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::table::Listeners;
 use super::{ReceivedRequest, RequestContext, RequestError, Response, ResponseEncoder, Stage};
-use super::{console, object_store, peer_call, schemas, share_in_flight};
+use super::{console, mirror, object_store, peer_call, schemas, share_in_flight};
 use crate::client::store::BACKUP_NOW;
 use crate::peers::peer_call::PEER_MARK;
 use crate::protocol::api::ApiKey;
@@ -19,6 +19,7 @@ use crate::protocol::error::ErrorCode;
 use crate::protocol::frame::RequestFrame;
 use crate::protocol::messages::envelope_request::EnvelopeRequest;
 use crate::protocol::messages::envelope_response::EnvelopeResponse;
+use crate::protocol::mirror::MIRROR_MARK;
 use crate::protocol::queue::IN_FLIGHT_MARK;
 use crate::schema::rest::SCHEMAS_MARK;
 use crate::security::acl::Operation;
@@ -41,6 +42,8 @@ enum Permission {
     ShareGroup(Operation),
     /// The registry checks each subject, as on its own listener (`coordinator/schemas/access`).
     EachSubject,
+    /// The handler checks each topic, as that of Produce does.
+    EachTopic,
 }
 
 pub const PROTOCOLS: &[Protocol] = &[
@@ -79,6 +82,13 @@ pub const PROTOCOLS: &[Protocol] = &[
         is_for_console_users: false,
         handle: object_store::backup_now,
     },
+    // `ottla mirror` appends the batches of another cluster.
+    Protocol {
+        mark: MIRROR_MARK,
+        permission: Permission::EachTopic,
+        is_for_console_users: false,
+        handle: mirror::handle,
+    },
 ];
 
 /// What a handler gets.
@@ -110,7 +120,7 @@ impl Permission {
                 let group = share_in_flight::group_of(&call.body)?;
                 call.ctx.access(share_in_flight::AUDITED_AS).check_group(operation, group)
             }
-            Permission::EachSubject => Ok(()),
+            Permission::EachSubject | Permission::EachTopic => Ok(()),
         }
     }
 }

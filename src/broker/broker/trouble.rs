@@ -113,6 +113,12 @@ fn blocked(broker: &Broker) -> Vec<String> {
 
     let mut names = Vec::new();
     for hosted in broker.storage.partitions.all() {
+        // The transactions of a mirror end when their markers are copied. `ottla mirror status` says
+        // what holds them back.
+        if hosted.partition.is_mirrored() {
+            continue;
+        }
+
         let led = hosted.partition.gauges(may_wait).filter(|gauges| gauges.listed_in.is_some());
         if led
             .and_then(|gauges| gauges.unstable)

@@ -10,6 +10,7 @@ use super::broker::BROKER_OPTIONS;
 use super::client_metrics::CLIENT_METRICS_OPTIONS;
 use super::group::{GROUP_OPTIONS, check_bounds};
 use super::layers::Layers;
+use super::mirror::OF_MIRRORS;
 use super::option::{InvalidValue, Kind, Opt, Problem, find};
 use super::per_listener;
 use super::quota::QUOTA_OPTIONS;
@@ -69,7 +70,9 @@ impl ResourceType {
             ResourceType::ClientMetrics | ResourceType::Group => &[],
         };
         let of_listener = || per_listener::option(name).filter(|_| self == ResourceType::Broker);
-        let honoured = find(honoured, name).or_else(|| find(others, name)).or_else(of_listener);
+        let of_mirror = || find(OF_MIRRORS, name).filter(|_| self == ResourceType::Topic);
+        let honoured = find(honoured, name).or_else(|| find(others, name));
+        let honoured = honoured.or_else(of_listener).or_else(of_mirror);
         honoured.or_else(|| stored::find(kept, name))
     }
 

@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 use super::broker::BROKER_OPTIONS;
 use super::group::GROUP_OPTIONS;
+use super::mirror::OF_MIRRORS;
 use super::option::{Dynamic, Opt};
 use super::per_listener;
 use super::quota::QUOTA_OPTIONS;
@@ -165,7 +166,7 @@ pub fn page() -> String {
     table(&mut page, &[BROKER_OPTIONS, QUOTA_OPTIONS].concat(), is_dynamic);
     page.push_str(TOPIC_HEAD);
     let fallback = |it: &Opt| it.broker_name.map_or_else(String::new, |name| format!("`{name}`"));
-    table(&mut page, &[TOPIC_OPTIONS, OF_TOPICS].concat(), fallback);
+    table(&mut page, &[TOPIC_OPTIONS, OF_TOPICS, OF_MIRRORS].concat(), fallback);
     page.push_str(GROUP_HEAD);
     table(&mut page, GROUP_OPTIONS, fallback);
     page.push_str(STORED_HEAD);
@@ -202,7 +203,7 @@ pub fn explain(name: &str) -> Vec<Explanation> {
     let all = of_brokers
         .flatten()
         .map(|it| ("broker", it))
-        .chain(TOPIC_OPTIONS.iter().chain(OF_TOPICS).map(|it| ("topic", it)))
+        .chain(TOPIC_OPTIONS.iter().chain(OF_TOPICS).chain(OF_MIRRORS).map(|it| ("topic", it)))
         .chain(GROUP_OPTIONS.iter().map(|it| ("group", it)));
     let explained = all.filter(|(_, option)| option.name == name).map(|(scope, option)| {
         let change = if option.is_read_only() { "needs a restart" } else { "ottla config set" };

@@ -225,6 +225,11 @@ impl MetadataImage {
         self.config(&ConfigResource::topic(topic)).get(key).map(|value| &**value)
     }
 
+    /// The value of `mirror.source`, if the topic is a mirror.
+    pub fn mirror_source(&self, topic: &str) -> Option<&str> {
+        self.topic_config(topic, crate::config::mirror::SOURCE).map(str::trim)
+    }
+
     /// The dynamic value of an option for `broker`: its own override, or else that of all brokers.
     pub fn broker_config(&self, broker: NodeId, key: &str) -> Option<&str> {
         let own = self.config(&ConfigResource::broker(broker)).get(key);

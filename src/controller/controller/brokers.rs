@@ -57,6 +57,10 @@ enum RegistrationError {
     Unsupported(#[from] UnsupportedFeature),
     #[error("another process still serves as broker {}, at {addresses}", id.0)]
     Duplicate { id: NodeId, addresses: String },
+    #[error(
+        "topic {topic} is a mirror, which this broker does not know. Upgrade it, or promote the topic"
+    )]
+    UnknownMirror { topic: String },
     #[error("no log directories")]
     NoDirectory,
     #[error("log directory id {id} is reserved or given twice")]
@@ -69,7 +73,9 @@ impl RegistrationError {
     fn code(&self) -> ErrorCode {
         match self {
             RegistrationError::OtherCluster { .. } => ErrorCode::InconsistentClusterId,
-            RegistrationError::Unsupported(_) => ErrorCode::UnsupportedVersion,
+            RegistrationError::Unsupported(_) | RegistrationError::UnknownMirror { .. } => {
+                ErrorCode::UnsupportedVersion
+            }
             RegistrationError::Duplicate { .. } => ErrorCode::DuplicateBrokerRegistration,
             RegistrationError::NoDirectory
             | RegistrationError::InvalidDirectory { .. }
@@ -214,6 +220,11 @@ fn check(
         }
     }
     features::check(image, &request.features.iter().map(supported_range).cold_collect())?;
+    if request.features.iter().all(|feature| feature.name != features::MIRROR)
+        && let Some(topic) = super::mirrors::any_mirror(image)
+    {
+        return Err(RegistrationError::UnknownMirror { topic: topic.to_owned() });
+    }
     if request.log_dirs.is_empty() && MetadataVersion::of(image).has_directories() {
         return Err(RegistrationError::NoDirectory);
     }

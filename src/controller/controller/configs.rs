@@ -11,8 +11,8 @@ use std::collections::BTreeSet;
 use crate::config::alter::{self, Changes, ListEdit, ResourceType, edit_list};
 use crate::config::cordon::CORDONED_LOG_DIRS;
 use crate::config::layers::Layers;
-use crate::config::per_listener;
 use crate::config::store::{CLUSTER_FACTS, TIERED};
+use crate::config::{mirror, per_listener};
 use crate::controller::api_error::ApiError;
 use crate::controller::bootstrap;
 use crate::controller::context::{Context, owned_overrides};
@@ -227,6 +227,7 @@ fn as_incremental(
             .filter(|current| resource.configs.iter().all(|config| *config.name != ***current));
         // A client that replaces all options knows nothing of these.
         let unnamed = unnamed.filter(|name| !CLUSTER_FACTS.contains(&&***name));
+        let unnamed = unnamed.filter(|name| &***name != mirror::SOURCE);
         let deleted = unnamed.map(|name| change(&Text::new(name), DELETE, None));
         let set = resource.configs.iter().map(|it| change(&it.name, SET, it.value.clone()));
         AlterConfigsResource {
@@ -447,6 +448,7 @@ fn check_changes(
             &resource.name,
             changes.get(TIERED).and_then(Option::as_ref),
         )?;
+        super::mirrors::check_changes(context.image, &resource.name, changes)?;
         super::schemas::check_changes(context.image, &resource.name, changes, current)?;
     }
     let mut set = changes.iter().filter(|(_, value)| value.is_some()).map(|(name, _)| name);

@@ -20,6 +20,8 @@ pub const OBJECT_STORE_PAGES: i16 = 2;
 pub const BACKUP: &str = "ottla.backup";
 /// A broker that has the schema registry, and validates schemas, names this.
 pub(crate) const SCHEMAS: &str = "ottla.schemas";
+/// A broker that refuses the records of producers in a topic with `mirror.source` names this.
+pub(crate) const MIRROR: &str = "ottla.mirror";
 
 pub struct Feature {
     pub name: &'static str,
@@ -91,6 +93,10 @@ pub fn schemas() -> broker_registration_request::Feature {
         min_supported_version: 0,
         max_supported_version: 1,
     }
+}
+
+pub fn mirror() -> broker_registration_request::Feature {
+    broker_registration_request::Feature { name: Text::new(MIRROR), ..schemas() }
 }
 
 /// The supported ranges, for ControllerRegistration.

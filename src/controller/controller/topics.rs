@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use crate::config::alter::{self, Changes, ResourceType};
 use crate::config::layers::{Layers, Source};
+use crate::config::mirror::OF_MIRRORS;
 use crate::config::option::{Opt, find};
 use crate::config::schemas::OF_TOPICS;
 use crate::config::store::TIERED;
@@ -193,6 +194,7 @@ fn create_one(context: &mut Context<'_>, topic: &CreatableTopic) -> Result<Creat
     super::configs::check_may_tier(context.image, &topic.name, overrides.get(TIERED))?;
     let assignments = assign(context, topic)?;
     super::schemas::check_options(context.image, &topic.name, assignments.len(), &overrides)?;
+    super::mirrors::check_new_topic(context.image, &topic.name, &overrides)?;
     context.admit_mutations(assignments.len())?;
 
     let id = TopicId::random(|| context.rng.next_u64());
@@ -330,9 +332,10 @@ fn effective_configs(
     layers: &Layers,
 ) -> Vec<CreatableTopicConfigs> {
     let stored = STORED_BY_TOPICS.iter().map(|stored| &stored.option);
-    let of_schemas = OF_TOPICS.iter().filter(|option| overrides.contains_key(option.name));
+    let only_if_set = OF_TOPICS.iter().chain(OF_MIRRORS);
+    let only_if_set = only_if_set.filter(|option| overrides.contains_key(option.name));
     let mut options: Vec<&'static Opt> =
-        TOPIC_OPTIONS.iter().chain(stored).chain(of_schemas).collect();
+        TOPIC_OPTIONS.iter().chain(stored).chain(only_if_set).collect();
     options.cold_sort_by_key(|option| option.name);
     let entry = |option: &'static Opt| {
         let (source, value) = match overrides.get(option.name) {

@@ -80,5 +80,7 @@ fn write_error(error: ProduceError) -> WriteError {
         ProduceError::Invalid(_) => WriteError::Unavailable,
         // The disk is full, or has failed. In the second case the next attempt does not find the partition.
         ProduceError::Append(_) | ProduceError::UnknownProducer { .. } => WriteError::Unavailable,
+        // The controller lets no topic of a coordinator be a mirror.
+        ProduceError::Mirrored => WriteError::Unavailable,
     }
 }

@@ -439,6 +439,12 @@ impl Batch {
         self.with_timestamps(TimestampType::LogAppendTime, now_ms)
     }
 
+    /// The same batch of another producer, with a new checksum.
+    #[must_use]
+    pub(crate) fn with_producer_id(self, id: ProducerId) -> Batch {
+        Batch::with_checksum(BatchHeader { producer_id: id.0, ..self.header }, self.body)
+    }
+
     /// Makes a new checksum when something changes.
     #[must_use]
     pub(super) fn with_timestamps(&self, kind: TimestampType, max_timestamp_ms: i64) -> Batch {

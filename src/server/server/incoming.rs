@@ -1,14 +1,19 @@
 //! The frame at the front of a connection's buffer: how much of it has arrived, how much memory it needs
 //! before more is read, and how much may be read then.
 
+use bytes::Bytes;
+
 use super::close_reason::CloseReason;
 use super::memory::{Purpose, SMALL_BYTES_MAX};
 use crate::api::table::{Api, Class};
 use crate::protocol::api::ApiKey;
-use crate::protocol::frame::{REQUEST_BYTES_MAX, decoded_bytes_max};
+use crate::protocol::frame::{REQUEST_BYTES_MAX, RequestFrame, decoded_bytes_max};
+use crate::protocol::mirror;
 
 /// A length, and the key of an API.
 const PEEKED_BYTES: usize = 4 + 2;
+/// The beginning of a large Envelope that shows its protocol, behind a client id of any usual length.
+const ENVELOPE_HEAD_BYTES: usize = 512;
 
 /// At most so much of the previous frame counts as arrived. It is the default of a producer's `max.request.size`.
 const PREVIOUS_BYTES_MAX: usize = 1 << 20;
@@ -46,13 +51,21 @@ impl IncomingFrame {
             };
         };
         // An unknown API closes the connection when its frame is complete.
-        let class = Api::find(i16::from_be_bytes(key)).map_or(Class::Plain, |api| api.class);
+        let mut class = Api::find(i16::from_be_bytes(key)).map_or(Class::Plain, |api| api.class);
+        let is_envelope = i16::from_be_bytes(key) == ApiKey::Envelope.code();
+        if is_envelope && size as usize > SMALL_BYTES_MAX {
+            let Some(head) = buffer.get(4..4 + ENVELOPE_HEAD_BYTES) else { return Ok(None) };
+            // The call of a mirror has records, and may be as large as a Produce request.
+            let head = RequestFrame::decode(Bytes::copy_from_slice(head));
+            if head.is_ok_and(|head| mirror::is_call(&head)) {
+                class = Class::Append;
+            }
+        }
         if class != Class::Append && size > REQUEST_BYTES_MAX {
             return Err(CloseReason::FrameSize { size, size_max: REQUEST_BYTES_MAX });
         }
         let (size, arrived) = (size as usize, buffer.len() - 4);
         let is_fetch = i16::from_be_bytes(key) == ApiKey::Fetch.code();
-        let is_envelope = i16::from_be_bytes(key) == ApiKey::Envelope.code();
         let arrived = arrived.min(size);
         Ok(Some(IncomingFrame { size, arrived, previous_size, class, is_fetch, is_envelope }))
     }
@@ -109,11 +122,27 @@ impl IncomingFrame {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::any_request::AnyRequest;
+    use crate::protocol::messages::envelope_request::EnvelopeRequest;
 
     /// For a Produce request of which only the API key has arrived.
     fn reserved(size: i32, previous_size: usize) -> usize {
         let buffer = [&size.to_be_bytes()[..], &[0, 0]].concat();
         IncomingFrame::peek(&buffer, i32::MAX, previous_size).unwrap().unwrap().memory_needed().1
+    }
+
+    #[test]
+    fn of_all_envelopes_only_the_call_of_a_mirror_may_be_as_large_as_records() {
+        let peek = |mark: &[u8]| {
+            let request_data = [mark, &vec![0; REQUEST_BYTES_MAX as usize]].concat().into();
+            let envelope = EnvelopeRequest { request_data, ..EnvelopeRequest::default() };
+            let frame = envelope.to_frame(0, 1, Some("ottla".into())).unwrap();
+            assert!(IncomingFrame::peek(&frame[..100], i32::MAX, 0).unwrap().is_none());
+            IncomingFrame::peek(&frame[..1000], i32::MAX, 0).map(|frame| frame.unwrap().class)
+        };
+
+        assert_eq!(peek(mirror::MIRROR_MARK).ok(), Some(Class::Append));
+        assert!(peek(b"\xff\xffqueue1").is_err());
     }
 
     #[test]

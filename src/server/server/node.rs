@@ -631,7 +631,7 @@ fn registration_request(
         listeners: endpoints.iter().map(registration::listener).collect(),
         features: features::of_broker()
             .into_iter()
-            .chain([features::schemas()])
+            .chain([features::schemas(), features::mirror()])
             .chain(config.object_store_url.as_ref().map(|_| features::object_store()))
             .chain(config.object_store_url.as_ref().map(|_| features::backup(config.backup_enable)))
             .collect(),

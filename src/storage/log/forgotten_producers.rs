@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::protocol::mirror::is_mirrored_id;
 use crate::types::ProducerId;
 
 /// The controllers of Kafka and ours give out blocks of this size.
@@ -18,7 +19,9 @@ pub struct ForgottenProducers(Box<[ProducerId]>);
 
 impl ForgottenProducers {
     pub fn add(&mut self, id: ProducerId) {
-        if self.may_contain(id) {
+        // A mirrored producer never writes here. Its high id would make all of this cluster's count
+        // as forgotten.
+        if is_mirrored_id(id) || self.may_contain(id) {
             return;
         }
         let mut highest = std::mem::take(&mut self.0).into_vec();
@@ -28,7 +31,7 @@ impl ForgottenProducers {
         self.0 = highest.into();
     }
 
-    /// True for each id that was added.
+    /// True for each id of this cluster that was added.
     pub fn may_contain(&self, id: ProducerId) -> bool {
         let is_earlier = self.0.len() == BLOCKS_MAX && id < self.0[0];
         is_earlier || self.0.iter().any(|highest| block(*highest) == block(id) && id <= *highest)
@@ -47,6 +50,15 @@ fn block(id: ProducerId) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn mirrored_producers_that_expire_leave_a_new_producer_new() {
+        let mut forgotten = ForgottenProducers::default();
+        for block in 0..100 {
+            forgotten.add(crate::protocol::mirror::mirrored_id(ProducerId(block * BLOCK_IDS)));
+        }
+        assert!(!forgotten.may_contain(ProducerId(5)));
+    }
 
     #[test]
     fn a_new_producer_of_another_broker_does_not_count_as_forgotten() {

@@ -89,6 +89,8 @@ pub enum ProduceError {
     NotInTransaction { producer: ProducerId },
     #[error("producer {} is unknown here, and may have batches before sequence {sequence}", producer.0)]
     UnknownProducer { producer: ProducerId, sequence: i32 },
+    #[error("the topic is a mirror, and takes records only after `ottla mirror promote`")]
+    Mirrored,
 }
 
 impl Partition {
@@ -147,6 +149,7 @@ impl Partition {
         terms: AppendTerms,
     ) -> Result<Appended, ProduceError> {
         let mut state = self.lock();
+        self.check_not_mirrored()?;
         state.check_writable(terms.acks)?;
         state.replica.check_leader(terms.epoch)?;
         state.check_transaction(batch, &terms)?;
@@ -217,13 +220,17 @@ impl Partition {
         state.check_writable(Acks::All)?;
         state.replica.check_leader(epoch)?;
         state.verifications.on_marker(marker);
+        if self.is_mirrored() {
+            // The transaction has no record here, and its marker would take an offset of the source.
+            return Ok(state.log.end());
+        }
         let epoch = state.replica.leader_epoch();
         let info = self.write(&mut state, |log| log.append_marker(marker, epoch, now_ms))?;
         Ok(info.end)
     }
 
     /// Appends as the leader, and updates the replica.
-    fn write(
+    pub(super) fn write(
         self: &Arc<Self>,
         state: &mut State,
         append: impl FnOnce(&mut Log<DynEnv>) -> Result<AppendInfo, AppendError>,
@@ -244,7 +251,13 @@ impl Partition {
     fn check_writable(&self, acks: Acks) -> Result<Arc<TopicConfig>, ProduceError> {
         let state = self.lock();
         state.check_writable(acks)?;
+        self.check_not_mirrored()?;
         Ok(state.config.clone())
+    }
+
+    /// The caller holds the lock.
+    fn check_not_mirrored(&self) -> Result<(), ProduceError> {
+        if self.is_mirrored() { Err(ProduceError::Mirrored) } else { Ok(()) }
     }
 
     /// Ready when `appended` is acknowledged as `acks` requires, or when this cannot happen any more. After
@@ -282,7 +295,18 @@ impl Partition {
 }
 
 impl State {
-    fn check_writable(&self, acks: Acks) -> Result<(), ProduceError> {
+    /// The records from `base` to the end of the log, for `poll_acked`.
+    pub(super) fn appended_from(&self, base: Offset) -> Appended {
+        Appended {
+            base,
+            end: self.log.end(),
+            epoch: self.replica.leader_epoch(),
+            log_append_time_ms: -1,
+            log_start: self.log.start(),
+        }
+    }
+
+    pub(super) fn check_writable(&self, acks: Acks) -> Result<(), ProduceError> {
         self.check_available()?;
         self.replica.check_leader(LeaderEpoch(-1))?;
         self.check_store_end()?;

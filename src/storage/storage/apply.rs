@@ -54,6 +54,7 @@ impl Storage {
                     if !self.can_update(&partition).await {
                         continue;
                     }
+                    partition.set_mirrored(image.mirror_source(&partition.topic).is_some());
                     partition.tighten_durability(&configs.get(&change.topic.name));
                     partition.on_registration(&change.new, |id| image.active_epoch(id));
                     self.report(Change::Role(&partition));
@@ -138,6 +139,7 @@ impl Storage {
                 .partition(partition.topic_id, partition.index)
                 .expect("a removed replica is not open");
             let config = configs.get(&partition.topic);
+            partition.set_mirrored(image.mirror_source(&partition.topic).is_some());
             partition.on_brokers(|id| image.active_epoch(id));
             partition.tighten_durability(&config);
             partition.on_registration(registration, |id| image.active_epoch(id));
@@ -175,6 +177,7 @@ impl Storage {
             if !self.can_update(&partition).await {
                 continue;
             }
+            partition.set_mirrored(configs.image.mirror_source(&partition.topic).is_some());
             relaxed.extend((partition.config().flush_messages > 1).then(|| partition.clone()));
             partition.on_configured(configs.get(&partition.topic), expiration_ms);
         }

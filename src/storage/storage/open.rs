@@ -284,6 +284,7 @@ impl Storage {
                     config.clone(),
                     located.directory.flusher.clone(),
                 );
+                partition.set_mirrored(image.mirror_source(&topic.name).is_some());
                 corrupt_segments.into_iter().for_each(|base| partition.report_corruption(base));
                 let registration = topic.partition(index).expect("it is being opened");
                 let expiration_ms = i64::from(self.settings().config.producer_id_expiration_ms);

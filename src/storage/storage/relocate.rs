@@ -422,6 +422,7 @@ impl Storage {
         let partition =
             Partition::new(&self.env, id, self.node, log, high_watermark, config.clone(), flusher);
         let expiration_ms = i64::from(self.settings().config.producer_id_expiration_ms);
+        partition.set_mirrored(old.is_mirrored());
         partition.on_configured(config, expiration_ms);
         if let Some(last_stop) = old.unconfirmed() {
             partition.on_restarted(last_stop);

@@ -85,6 +85,8 @@ impl<'a> TopicCopy<'a> {
     ) -> Result<(), CallError> {
         // The registry may have lost the schemas, too, and has no subject of the new name.
         let mut options = self.options();
+        // The records get new offsets, so the new topic is no mirror.
+        options.remove(crate::config::mirror::SOURCE);
         for name in OF_TOPICS.iter().map(|option| option.name) {
             if options.remove(name).is_some() {
                 on_warning(&format!(

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{SECOND, World};
+use crate::admin::topics::{Creation, NewTopic};
 use crate::api::private_table::PROTOCOLS;
 use crate::api::{self, ClientInfo, ListenerInfo, Response, Stage, console};
 use crate::client::envelope::{Caller, LENGTH_BYTES};
@@ -18,6 +19,8 @@ use crate::protocol::frame::decode_response;
 use crate::protocol::messages::create_acls_request::{AclCreation, CreateAclsRequest};
 use crate::protocol::messages::envelope_request::EnvelopeRequest;
 use crate::protocol::messages::envelope_response::EnvelopeResponse;
+use crate::protocol::mirror::{self, AppendCall, AppendReply, PartitionAppend};
+use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 use crate::protocol::wire::Text;
 use crate::schema::rest;
 use crate::security::acl::{Operation, PatternType, Permission, ResourceType};
@@ -25,6 +28,8 @@ use crate::security::principal::Principal;
 
 const QUEUE: &[u8] = b"\xff\xffqueue1";
 const SCHEMAS: &[u8] = b"\xff\xffschemas1";
+/// Its handler checks each topic, so it has a test of its own.
+const MIRROR: &[u8] = b"\xff\xffmirror1";
 
 /// A valid call, and the one ACL that it needs.
 struct Case {
@@ -136,7 +141,7 @@ async fn send(world: &World, user: &str, frame: Bytes) -> Option<EnvelopeRespons
 #[test]
 fn each_row_of_the_table_has_a_case() {
     let marks = Vec::from_iter(PROTOCOLS.iter().map(|protocol| protocol.mark));
-    assert_eq!(marks, cases().map(|case| case.mark));
+    assert_eq!(marks, [&cases().map(|case| case.mark)[..], &[MIRROR]].concat());
 }
 
 #[tokio::test]
@@ -158,6 +163,47 @@ async fn each_protocol_needs_its_permission_and_no_other() {
             // The registry asks the controller at a bounded rate whether its topic exists.
             world.pass(SECOND).await;
         }
+    }
+}
+
+#[tokio::test]
+async fn the_call_of_a_mirror_needs_write_and_alter_configs_on_its_topic() {
+    const SOURCE: &str = "old/AAAAAAAAAAAAAAAAAAAAAg";
+    let world = start().await;
+    let options = [("mirror.source".to_owned(), Some(SOURCE.to_owned()))].into();
+    let topic = NewTopic { name: "orders".to_owned(), options, ..NewTopic::default() };
+    let creation = Creation::within_ms(5000).request(&[topic]);
+    let topic_id = world.connect().await.call(&creation, 7).await.topics[0].topic_id;
+
+    let on_orders = Case { mark: MIRROR, ..cases().into_iter().nth(2).unwrap() };
+    let creations = vec![
+        on_orders.acl("producer", Permission::Allow, Operation::Write),
+        on_orders.acl("admin", Permission::Allow, Operation::AlterConfigs),
+        on_orders.acl("mirror", Permission::Allow, Operation::Write),
+        on_orders.acl("mirror", Permission::Allow, Operation::AlterConfigs),
+    ];
+    world.connect().await.call(&CreateAclsRequest { creations }, 3).await;
+    world.pass(SECOND).await;
+
+    let mut batch = BatchBuilder::new(BatchOptions::default());
+    batch.push(NewRecord::default());
+    let records = batch.build();
+    let denied = ErrorCode::TopicAuthorizationFailed;
+    for (user, source, expected) in [
+        ("stranger", SOURCE, denied),
+        ("producer", SOURCE, denied),
+        ("admin", SOURCE, denied),
+        ("mirror", "other/AAAAAAAAAAAAAAAAAAAAAg", mirror::OTHER_SOURCE),
+        ("mirror", SOURCE, ErrorCode::None),
+        ("mirror", SOURCE, mirror::NOT_AT_END),
+    ] {
+        let source = Text::new(source);
+        let append = PartitionAppend { topic_id, partition: 0, source, records: records.clone() };
+        let call = AppendCall { timeout_ms: 5000, partitions: vec![append] }.encode().unwrap();
+
+        let response = send(&world, user, frame(MIRROR, &call[MIRROR.len()..])).await.unwrap();
+        let reply = AppendReply::decode(response.response_data.unwrap()).unwrap();
+        assert_eq!(reply.error_codes, [expected.code()], "{user}");
     }
 }
 

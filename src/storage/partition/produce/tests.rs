@@ -1,4 +1,4 @@
-//! The first batch of a producer of which the log has only a marker.
+//! The first batch of a producer of which the log has only a marker, and who may append to a mirror.
 
 use std::path::Path;
 
@@ -10,6 +10,7 @@ use crate::directory::flusher::Flusher;
 use crate::env::disk::Disk;
 use crate::log::producer_state::ProducerError;
 use crate::metadata::topic::PartitionRegistration;
+use crate::partition::mirror::{MirrorError, MirroredBatch};
 use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
 use crate::types::{DirectoryId, NodeId, TopicId};
 
@@ -81,4 +82,31 @@ async fn a_producer_that_cannot_have_earlier_batches_begins_at_0() {
         let outcomes = [10, 10, 0].map(|sequence| send(&partition, sequence, restarts_sequences));
         assert_eq!(outcomes, ["out of order", "out of order", "appended"]);
     }
+}
+
+#[tokio::test]
+async fn a_mirror_takes_only_batches_of_its_source_and_after_its_promotion_none() {
+    let partition = leader_with_marker_at(Offset(0)).await;
+    let at = |offset| {
+        let base_offset = Offset(offset);
+        let mut batch = BatchBuilder::new(BatchOptions { base_offset, ..Default::default() });
+        batch.push(NewRecord { timestamp_ms: -1, ..NewRecord::default() });
+        batch.build_batch()
+    };
+    let mirror = |offset| partition.append_mirrored(&MirroredBatch::new(at(offset)).unwrap());
+    let produce =
+        || partition.append(&at(0).to_bytes(), AppendTerms::client(Acks::All, None), true);
+
+    partition.set_mirrored(true);
+    assert!(matches!(produce(), Err(ProduceError::Mirrored)));
+    assert!(matches!(mirror(2), Err(MirrorError::NotAtEnd { .. })));
+    assert_eq!(mirror(1).unwrap().end, Offset(2));
+
+    let marker =
+        TxnMarker { producer: PRODUCER, aborts: true, coordinator_epoch: 0, raises_epoch: false };
+    assert_eq!(partition.append_marker(&marker, LeaderEpoch(0)).unwrap(), Offset(2));
+
+    partition.set_mirrored(false);
+    assert!(matches!(mirror(2), Err(MirrorError::Promoted)));
+    assert!(produce().is_ok());
 }
