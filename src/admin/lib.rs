@@ -21,6 +21,7 @@
 //! 4. `reassignment` plans and carries out moves of replicas, and `voters` changes the quorum.
 //!    `survey` finds out which nodes are up, and `visibility` whether topics are hidden.
 //! 5. `health` joins what the metadata shows with what each broker reports (`broker/trouble`).
+//! 6. `mirror` copies topics and groups from another cluster.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
@@ -56,6 +57,7 @@ pub mod coordinators;
 pub mod disks;
 pub mod groups;
 pub mod health;
+pub mod mirror;
 pub mod offsets;
 pub mod options;
 pub mod queues;

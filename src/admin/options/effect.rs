@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Changes, TopicOption};
+use crate::config::mirror::SOURCE;
 use crate::types::cold::ColdCollect;
 
 /// The options that decide which records a topic keeps.
@@ -45,6 +46,11 @@ impl TopicChange<'_> {
                 questions
                     .push(format!("Let topic '{name}' delete records by the default of {key}?"));
             }
+        }
+        if self.options.get(SOURCE) == Some(&None) && current.contains_key(SOURCE) {
+            questions.push(format!(
+                "End the mirroring of topic '{name}' for good, without the checks of `ottla mirror promote`?"
+            ));
         }
         if self.adds_partitions && after.is_compacted() {
             questions

@@ -13,6 +13,7 @@ use super::{COORDINATORS, describe, read_list};
 use crate::client::fetch::LATEST;
 use crate::client::offsets::Isolation;
 use crate::cluster::{self, Partition, by_topic};
+use crate::config::mirror::SOURCE;
 use crate::offsets::{self, ByLeader};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::describe_producers_request::{
@@ -22,8 +23,10 @@ use crate::protocol::messages::list_transactions_request::ListTransactionsReques
 use crate::protocol::messages::write_txn_markers_request::{
     WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
 };
+use crate::protocol::mirror::is_mirrored_id;
 use crate::protocol::wire::Text;
-use crate::{Admin, Error, check, only};
+use crate::types::ProducerId;
+use crate::{Admin, Error, check, only, options};
 
 const RIGHTS: &str = "to tell a hanging transaction from a running one, the user needs Describe on all \
     transactional ids, on the cluster and on the topic __transaction_state";
@@ -166,8 +169,19 @@ async fn ask_leaders(admin: &Admin, leaders: &ByLeader) -> Result<Vec<Open>, Err
     Ok(found)
 }
 
+/// No coordinator here knows the transactions of a mirror. They end when their markers are copied.
+async fn without_mirrors(admin: &Admin, mut candidates: Vec<Open>) -> Result<Vec<Open>, Error> {
+    let mirrored = candidates.iter().filter(|open| is_mirrored_id(ProducerId(open.producer_id)));
+    let topics = Vec::from_iter(BTreeSet::from_iter(mirrored.map(|open| open.topic.as_str())));
+    let options = options::of_topics(admin, &topics, Some(&[SOURCE])).await?;
+
+    candidates.retain(|open| options.get(&open.topic).is_none_or(|own| !own.contains_key(SOURCE)));
+    Ok(candidates)
+}
+
 /// Those of `candidates` that no coordinator has, and that are still open after the coordinators were asked.
 async fn confirm(admin: &Admin, candidates: Vec<Open>) -> Result<Search, Error> {
+    let candidates = without_mirrors(admin, candidates).await?;
     if candidates.is_empty() {
         return Ok(Search::default());
     }

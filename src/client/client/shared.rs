@@ -19,6 +19,8 @@ pub struct SharedClient<E: Env> {
     /// Has the addresses of the brokers, and the connections that no call uses.
     idle: Mutex<Client<E>>,
     has_connected: AtomicBool,
+    /// Whether a connection that the broker has closed is replaced without an error.
+    reconnects_silently: bool,
 }
 
 impl<E: Env> SharedClient<E> {
@@ -32,7 +34,18 @@ impl<E: Env> SharedClient<E> {
 
         let has_connected =
             AtomicBool::new(!client.brokers.is_empty() || !client.connections.is_empty());
-        SharedClient { clock: client.env.clock().clone(), idle: Mutex::new(idle), has_connected }
+        SharedClient {
+            clock: client.env.clock().clone(),
+            idle: Mutex::new(idle),
+            has_connected,
+            reconnects_silently: true,
+        }
+    }
+
+    /// A client with connections of its own, for one call at a time. Two calls to a broker have
+    /// used the same connection, unless a call has failed between them.
+    pub fn exclusive(&self) -> SharedClient<E> {
+        SharedClient { reconnects_silently: false, ..SharedClient::new(&self.idle()) }
     }
 
     pub fn clock(&self) -> &E::Clock {
@@ -112,7 +125,7 @@ impl<E: Env> SharedClient<E> {
         client.any_peer.clone_from(&idle.any_peer);
 
         if let Some(mut connection) = idle.connections.remove(&node)
-            && !connection.is_closed()
+            && !(self.reconnects_silently && connection.is_closed())
         {
             client.put_back(node, connection);
         }

@@ -19,6 +19,8 @@ use crate::env::{ConnOf, Env};
 use crate::security::secret::Secret;
 use crate::security::tls::settings::TlsSettings;
 
+pub mod metrics_page;
+
 const BODY_BYTES_MAX: u32 = 1 << 20;
 const WAIT_MAX: Duration = Duration::from_secs(5);
 const REDIRECTS_MAX: usize = 5;

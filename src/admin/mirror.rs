@@ -1,0 +1,175 @@
+//! The mirror: a client without state that copies topics and groups from another cluster, and keeps
+//! every offset.
+//!
+//! Its position is the end of the copy. So it may be killed at any time, and may run twice.
+//!
+//! # Invariants
+//!
+//! - MI1. A record of the copy was below the source's high watermark at the same offset, with the
+//!   same bytes and the same outcome of its transaction, unless a command has listed that as aborted.
+//! - MI2. A record that the source still has, below the end of the copy, is in the copy, unless the
+//!   copy's own retention or compaction has removed it.
+//! - MI3. While a topic has `mirror.source`, only the mirror's call appends. Afterwards it never
+//!   does (`partition/mirror`).
+//! - MI4. The mirror never truncates, deletes a topic, or writes to the source. In doubt it stops
+//!   the partition, and says why.
+//! - MI5. No id that this cluster gives to a producer equals a mirrored one (`protocol/mirror`).
+//! - MI6. A group's offset is copied only after all that was written to mirrored topics before its
+//!   commit is stable in the copy.
+//! - MI7. After a promotion or a failover has succeeded, no mirrored transaction is open. After a
+//!   promotion, the copy has all that the source had at the last check.
+//!
+//! # The way through the files
+//!
+//! 1. `layout` pairs the topics of both clusters, and `creation` makes the missing ones.
+//! 2. For each leader at the source, a `copier` finds the `position` of its partitions, fetches,
+//!    and appends. `batches` decides what may be appended, and `requests` has the calls.
+//! 3. `rounds` copies the offsets of `groups`. `run` drives all these.
+//! 4. `status`, `verify` and `promotion` are the commands that end. `trouble` has all messages.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use self::trouble::Failed;
+use crate::client::Client;
+use crate::client::shared::SharedClient;
+use crate::env::Env;
+use crate::{Admin, Limits};
+
+mod batches;
+mod copier;
+mod creation;
+pub mod groups;
+mod layout;
+mod position;
+pub mod promotion;
+mod requests;
+pub mod rounds;
+pub mod run;
+pub mod status;
+pub mod trouble;
+pub mod verify;
+
+/// The two ends of a mirror.
+pub struct Clusters {
+    source: Admin,
+    /// Opens a way to the source on which each new connection follows an error. A broker may have
+    /// lost records in a restart that shows in nothing else.
+    exclusive_source: Box<dyn Fn() -> Admin + Send + Sync>,
+    copy: Admin,
+}
+
+/// Names with `*` for any text. A name is selected if one of them matches all of it.
+#[derive(Clone, Debug)]
+pub struct Patterns(pub Vec<String>);
+
+#[derive(Clone, Debug)]
+pub struct Settings {
+    pub topics: Patterns,
+    pub groups: Patterns,
+    pub bytes_per_second_max: Option<u64>,
+    /// Whether to go on behind records that the source has deleted before they were copied.
+    pub accepts_loss: bool,
+    /// Of all fetches that are in flight together. The mirror's memory is a few times that.
+    pub fetch_bytes_max: u32,
+    /// Between two rounds, and between two looks at the topics.
+    pub round_interval: Duration,
+    /// A promotion needs a source whose ends have not moved for this time.
+    pub idle_time: Duration,
+}
+
+impl Clusters {
+    pub fn new<E: Env>(source: &Client<E>, copy: Admin) -> Clusters {
+        let shared = Arc::new(SharedClient::new(source));
+        let timeout = shared.request_timeout();
+        let limits = Limits { read: timeout, change: timeout, retry: timeout };
+
+        Clusters {
+            source: Admin::over(shared.clone(), limits),
+            exclusive_source: Box::new(move || Admin::over(Arc::new(shared.exclusive()), limits)),
+            copy,
+        }
+    }
+}
+
+impl Default for Settings {
+    fn default() -> Settings {
+        Settings {
+            topics: Patterns::all(),
+            groups: Patterns::all(),
+            bytes_per_second_max: None,
+            accepts_loss: false,
+            fetch_bytes_max: 8 << 20,
+            round_interval: Duration::from_secs(5),
+            idle_time: Duration::from_secs(10),
+        }
+    }
+}
+
+impl Patterns {
+    pub fn all() -> Patterns {
+        Patterns(vec!["*".to_owned()])
+    }
+
+    pub fn selects(&self, name: &str) -> bool {
+        self.0.iter().any(|pattern| matches(pattern, name))
+    }
+
+    /// The patterns that select none of `names`.
+    pub fn unused<'a>(&self, names: impl Iterator<Item = &'a String> + Clone) -> Vec<String> {
+        let is_unused = |pattern: &&String| !names.clone().any(|name| matches(pattern, name));
+        self.0.iter().filter(is_unused).cloned().collect()
+    }
+}
+
+fn matches(pattern: &str, name: &str) -> bool {
+    let Some((prefix, after_prefix)) = pattern.split_once('*') else { return pattern == name };
+    let (middle, suffix) = after_prefix.rsplit_once('*').unwrap_or(("", after_prefix));
+    let inner = name.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix));
+    let Some(mut rest) = inner else { return false };
+
+    // The first place of each part leaves the most room for the later ones.
+    for part in middle.split('*') {
+        match rest.split_once(part) {
+            Some((_, after)) => rest = after,
+            None => return false,
+        }
+    }
+    true
+}
+
+/// Repeats `attempt` until it succeeds, fails for good, or the time of `admin` is over.
+async fn retry<T, F>(admin: &Admin, mut attempt: impl FnMut() -> F) -> Result<T, Failed>
+where
+    F: Future<Output = Result<T, Failed>>,
+{
+    let mut retries = admin.retries();
+    loop {
+        match attempt().await {
+            Err(failed) if failed.is_transient() && retries.pause().await => {}
+            result => return result,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_star_stands_for_any_text_and_all_else_for_itself() {
+        for (pattern, name, is_selected) in [
+            ("orders", "orders", true),
+            ("orders", "orders-1", false),
+            ("pay-*", "pay-", true),
+            ("pay-*", "repay-eu", false),
+            ("*", "anything", true),
+            ("a*b*c", "a-b-b-c", true),
+            ("a*b*c", "ac", false),
+            ("ab*ba", "aba", false),
+            ("pay.*", "pay-eu", false),
+        ] {
+            assert_eq!(matches(pattern, name), is_selected, "{pattern} {name}");
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Reads and commits the offsets of groups, and the notes that the mirror keeps in a group of its own.
+
+use std::collections::BTreeMap;
+
+use super::Patterns;
+use super::trouble::{Failed, Step};
+use crate::client::CallError;
+use crate::cluster::{PartitionId, by_topic};
+use crate::coordinators::Coordinators;
+use crate::groups::{self, Kind};
+use crate::protocol::error::ErrorCode;
+use crate::protocol::messages::offset_commit_request::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use crate::protocol::messages::offset_fetch_request::{
+    OffsetFetchRequest, OffsetFetchRequestGroup,
+};
+use crate::protocol::messages::offset_fetch_response::OffsetFetchResponseGroup;
+use crate::protocol::wire::Text;
+use crate::{Admin, Error, check, only};
+
+/// The group in the copy's cluster whose offsets are the ends of the last round. It has no members.
+pub const OWN_GROUP: &str = "ottla.mirror";
+
+const GROUPS_PER_REQUEST: usize = 100;
+/// The offsets of one commit must fit into one batch of the coordinator.
+const OFFSETS_PER_COMMIT: usize = 1000;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Commit {
+    pub offset: i64,
+    pub metadata: Text,
+}
+
+pub(super) type Commits = BTreeMap<PartitionId, Commit>;
+
+#[derive(Debug, Default)]
+pub(super) struct Group {
+    pub has_members: bool,
+    pub commits: Commits,
+}
+
+/// How to read the groups of one cluster.
+#[derive(Clone, Copy)]
+pub(super) struct GroupReader<'a> {
+    pub admin: &'a Admin,
+    pub step: Step,
+    /// Whether an offset that a transaction may still change is an error.
+    pub require_stable: bool,
+}
+
+/// What the metadata of an offset of the mirror's own group says about a topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Note {
+    /// The copy was still empty at this time.
+    Created { at_ms: i64 },
+    /// The copy has all that the source had at this time, and so have the groups.
+    Round { began_ms: i64 },
+}
+
+impl GroupReader<'_> {
+    /// The selected groups that have offsets. The cluster leaves out those that the user may not
+    /// describe, without an error.
+    pub(super) async fn read(self, names: &Patterns) -> Result<BTreeMap<String, Group>, Failed> {
+        let listing = groups::list(self.admin).await.map_err(|error| self.step.failed(error))?;
+        if let Some(why) = listing.offline.clone().filter(|_| self.require_stable) {
+            return Err(self.step.failed(Error::Unavailable(why)));
+        }
+
+        let mut found = BTreeMap::new();
+        let mut by_coordinator = BTreeMap::<i32, Vec<String>>::new();
+        for listed in listing.of_all_brokers().map_err(|error| self.step.failed(error))? {
+            if listed.kind != Kind::Share && listed.name != OWN_GROUP && names.selects(&listed.name)
+            {
+                let has_members = !matches!(listed.state.as_str(), "" | "Empty" | "Dead");
+                found.insert(listed.name.clone(), Group { has_members, ..Group::default() });
+                by_coordinator.entry(listed.coordinator).or_default().push(listed.name);
+            }
+        }
+
+        for (node, names) in by_coordinator {
+            for names in names.chunks(GROUPS_PER_REQUEST) {
+                for fetched in self.fetch(node, names).await? {
+                    let name = fetched.group_id.to_string();
+                    let commits = commits_of(fetched);
+                    let commits = commits.map_err(|error| self.step.failed(error).of(&name))?;
+                    found.entry(name).or_default().commits = commits;
+                }
+            }
+        }
+        found.retain(|_, group| !group.commits.is_empty());
+        Ok(found)
+    }
+
+    async fn fetch(
+        self,
+        node: i32,
+        names: &[String],
+    ) -> Result<Vec<OffsetFetchResponseGroup>, Failed> {
+        let failed = |error| self.step.failed(error);
+        match self.admin.call(Some(node), &self.request(names)).await {
+            // Kafka before 3.0 takes one group in a request.
+            Err(Error::Call { source: CallError::Encode(_), .. }) => {}
+            response => return Ok(response.map_err(failed)?.groups),
+        }
+
+        let mut groups = Vec::new();
+        for name in names.chunks(1) {
+            let response = self.admin.call(Some(node), &self.request(name)).await;
+            groups.extend(response.map_err(failed)?.groups);
+        }
+        Ok(groups)
+    }
+
+    fn request(self, names: &[String]) -> OffsetFetchRequest {
+        let group = |name: &String| OffsetFetchRequestGroup {
+            group_id: Text::new(name),
+            topics: None,
+            ..Default::default()
+        };
+        OffsetFetchRequest {
+            groups: names.iter().map(group).collect(),
+            require_stable: self.require_stable,
+            ..Default::default()
+        }
+    }
+}
+
+fn commits_of(group: OffsetFetchResponseGroup) -> Result<Commits, Error> {
+    let mut commits = Commits::new();
+    if group.error_code == ErrorCode::GroupIdNotFound.code() {
+        return Ok(commits);
+    }
+    check(group.error_code, None)?;
+
+    for topic in group.topics {
+        for partition in topic.partitions {
+            check(partition.error_code, None)?;
+            if partition.committed_offset >= 0 {
+                let metadata = partition.metadata.as_ref().map(Text::detach).unwrap_or_default();
+                let commit = Commit { offset: partition.committed_offset, metadata };
+                commits.insert((topic.name.to_string(), partition.partition_index), commit);
+            }
+        }
+    }
+    Ok(commits)
+}
+
+/// Commits without a leader epoch. With an epoch of the source, a consumer of Java would wait for
+/// ever until the copy's leader had reached it.
+pub(super) async fn commit(copy: &Admin, group: &str, commits: &Commits) -> Result<(), Failed> {
+    for commits in Vec::from_iter(commits).chunks(OFFSETS_PER_COMMIT) {
+        let partitions = commits.iter().map(|((topic, index), commit)| {
+            let partition = OffsetCommitRequestPartition {
+                partition_index: *index,
+                committed_offset: commit.offset,
+                committed_leader_epoch: -1,
+                committed_metadata: Some(commit.metadata.clone()),
+            };
+            (topic.as_str(), partition)
+        });
+        let topics = by_topic(partitions).into_iter().map(|(name, partitions)| {
+            OffsetCommitRequestTopic { name, partitions, ..Default::default() }
+        });
+        let request = OffsetCommitRequest {
+            group_id: Text::new(group),
+            topics: topics.collect(),
+            ..Default::default()
+        };
+
+        // A retry comes with the next round, which looks again whether the offsets move forward.
+        let committed = async {
+            let coordinator = Coordinators::Groups.find(copy, group).await?;
+            let response = copy.change(Some(coordinator), &request).await?;
+            let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+            partitions.try_for_each(|partition| check(partition.error_code, None))
+        };
+        committed.await.map_err(|error| Step::Commit.failed(error).of(format!("group {group}")))?;
+    }
+    Ok(())
+}
+
+/// The offsets of the mirror's own group. Each topic has one in partition 0, and a promoted topic
+/// in all partitions.
+pub(super) async fn own_commits(copy: &Admin) -> Result<Commits, Failed> {
+    let reader = GroupReader { admin: copy, step: Step::ReadCopyGroups, require_stable: false };
+    let request = reader.request(&[OWN_GROUP.to_owned()]);
+
+    let read = Coordinators::Groups
+        .submit(copy, OWN_GROUP, &request, |response| commits_of(only(response.groups)?));
+    read.await.map_err(|error| reader.step.failed(error).of(format!("group {OWN_GROUP}")))
+}
+
+impl Note {
+    /// `own` are the offsets of the mirror's own group.
+    pub(super) fn of_topic(own: &Commits, topic: &str) -> Option<Note> {
+        let (kind, time) = own.get(&(topic.to_owned(), 0))?.metadata.split_once(' ')?;
+        match (kind, time.parse().ok()?) {
+            ("created", at_ms) => Some(Note::Created { at_ms }),
+            ("round", began_ms) => Some(Note::Round { began_ms }),
+            _ => None,
+        }
+    }
+
+    pub(super) fn at(self, offset: i64) -> Commit {
+        let metadata = match self {
+            Note::Created { at_ms } => format!("created {at_ms}"),
+            Note::Round { began_ms } => format!("round {began_ms}"),
+        };
+        Commit { offset, metadata: metadata.into() }
+    }
+
+    /// The copy lacks no tombstone that the source got before this time.
+    pub(super) fn time_ms(self) -> i64 {
+        match self {
+            Note::Created { at_ms } => at_ms,
+            Note::Round { began_ms } => began_ms,
+        }
+    }
+}

@@ -1,0 +1,310 @@
+//! Pairs the topics of the source with their copies, by their names and their ids.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use super::trouble::{Failed, Step, Stop};
+use super::{Clusters, Patterns};
+use crate::client::read_topic;
+use crate::cluster::PartitionId;
+use crate::config::mirror::{MirrorSource, SOURCE};
+use crate::config::schemas;
+use crate::protocol::error::ErrorCode;
+use crate::protocol::messages::metadata_response::MetadataResponseTopic;
+use crate::protocol::wire::Text;
+use crate::types::TopicId;
+use crate::{Admin, Error, cluster, options};
+
+/// The options whose effective values a new copy takes over. A source that keeps its records for
+/// ever by a default of its brokers would otherwise lose them here.
+pub(super) const COPIED_OPTIONS: [&str; 11] = [
+    "cleanup.policy",
+    "delete.retention.ms",
+    "max.compaction.lag.ms",
+    "max.message.bytes",
+    "message.timestamp.after.max.ms",
+    "message.timestamp.before.max.ms",
+    "message.timestamp.type",
+    "min.cleanable.dirty.ratio",
+    "min.compaction.lag.ms",
+    "retention.bytes",
+    "retention.ms",
+];
+
+/// The values of a topic's options, by their names.
+pub(super) type Options = BTreeMap<String, String>;
+
+/// A partition in one of the two clusters.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Place {
+    pub topic: Text,
+    /// The id for Fetch. For a topic without one, the client has made it up.
+    pub topic_id: TopicId,
+    pub index: i32,
+    pub leader: Option<i32>,
+    pub leader_epoch: i32,
+}
+
+/// A partition of the source, and its copy.
+#[derive(Clone, Debug)]
+pub(super) struct Link {
+    pub source: Place,
+    pub copy: Place,
+    /// The value of the copy's `mirror.source`.
+    pub option: Text,
+}
+
+/// The selected topics of one cluster.
+pub(super) struct Topics {
+    pub cluster_id: String,
+    pub by_name: BTreeMap<String, Topic>,
+}
+
+pub(super) struct Topic {
+    /// Zero if the cluster has no ids.
+    pub id: TopicId,
+    /// Empty while a topic of a cluster with ZooKeeper is being created.
+    pub places: Vec<Place>,
+    /// Read only for the topics of the copy.
+    pub options: Options,
+}
+
+/// The selected topics of both clusters.
+pub(super) struct Layout {
+    pub source: Topics,
+    pub copy: Topics,
+    /// The partitions that are being copied.
+    pub links: Vec<Link>,
+    /// The mirrors whose source topic is not there.
+    pub stopped: BTreeMap<String, Stop>,
+    /// The topics of the source that have no copy yet, or more partitions than their copy.
+    pub incomplete: Vec<String>,
+    /// The topics of the source whose namesake is no mirror. The mirror never touches those.
+    pub skipped: Vec<String>,
+}
+
+impl Place {
+    pub(super) fn id(&self) -> PartitionId {
+        (self.topic.to_string(), self.index)
+    }
+
+    pub(super) fn known_leader(&self) -> Result<i32, Error> {
+        self.leader.ok_or_else(|| Error::refused(ErrorCode::LeaderNotAvailable))
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}-{}", self.topic, self.index)
+    }
+}
+
+impl Topic {
+    fn read(described: &MetadataResponseTopic) -> Topic {
+        let mut places = Vec::new();
+        if let Ok(topic) = read_topic(described) {
+            let name = Text::new(&topic.name);
+            places.extend((0..).zip(&topic.leaders).map(|(index, leader)| Place {
+                topic: name.clone(),
+                topic_id: topic.id,
+                index,
+                leader: leader.map(|node| node.0),
+                leader_epoch: topic.leader_epoch(index as u32).0,
+            }));
+        }
+        Topic { id: described.topic_id, places, options: Options::new() }
+    }
+
+    /// The value of `mirror.source`.
+    pub(super) fn mirrors(&self) -> Option<&str> {
+        self.options.get(SOURCE).map(String::as_str)
+    }
+}
+
+impl Topics {
+    /// `step` says which cluster `admin` leads to.
+    pub(super) async fn read(
+        admin: &Admin,
+        step: Step,
+        names: &Patterns,
+    ) -> Result<Topics, Failed> {
+        let metadata = cluster::metadata(admin, None).await.map_err(|error| step.failed(error))?;
+
+        let mut by_name = BTreeMap::new();
+        for topic in &metadata.topics {
+            // Each cluster has its own topics with these names.
+            let name = topic.name.as_deref().unwrap_or_default();
+            let is_own = topic.is_internal || name.starts_with("__") || name == schemas::TOPIC;
+            if !is_own && names.selects(name) {
+                by_name.insert(name.to_owned(), Topic::read(topic));
+            }
+        }
+
+        let cluster_id = metadata.cluster_id.as_deref().unwrap_or_default().to_owned();
+        Ok(Topics { cluster_id, by_name })
+    }
+
+    /// The topics of the copy's cluster, with their options.
+    pub(super) async fn of_copy(copy: &Admin, names: &Patterns) -> Result<Topics, Failed> {
+        let mut topics = Topics::read(copy, Step::ReadCopy, names).await?;
+
+        let names = Vec::from_iter(topics.by_name.keys().map(String::as_str));
+        let keys = [&COPIED_OPTIONS[..], &[SOURCE]].concat();
+        let described = options::of_topics(copy, &names, Some(&keys)).await;
+        let mut described = described.map_err(|error| Step::ReadCopyOptions.failed(error))?;
+
+        // A topic without options was deleted between the two requests.
+        topics.by_name.retain(|name, topic| {
+            let Some(options) = described.remove(name) else { return false };
+            topic.options.extend(options.into_iter().map(|(key, option)| (key, option.value)));
+            true
+        });
+        Ok(topics)
+    }
+
+    pub(super) fn places(&self) -> Vec<&Place> {
+        self.by_name.values().flat_map(|topic| &topic.places).collect()
+    }
+}
+
+impl Layout {
+    pub(super) async fn read(clusters: &Clusters, names: &Patterns) -> Result<Layout, Failed> {
+        // In this order, a copy that another mirror has just created does not seem to lack its source.
+        let copy = Topics::of_copy(&clusters.copy, names).await?;
+        let source = Topics::read(&clusters.source, Step::ReadSource, names).await?;
+
+        if source.cluster_id == copy.cluster_id {
+            let why = format!(
+                "the source and the copy are the same cluster, {}. Check --from and -b",
+                source.cluster_id
+            );
+            return Err(Step::ReadSource.failed(Error::Conflict(why)));
+        }
+        Ok(Layout::pair(source, copy))
+    }
+
+    fn pair(source: Topics, copy: Topics) -> Layout {
+        let mut links = Vec::new();
+        let mut stopped = BTreeMap::new();
+        let mut incomplete = Vec::new();
+        let mut skipped = Vec::new();
+
+        for (name, original) in &source.by_name {
+            let Some(topic) = copy.by_name.get(name) else {
+                incomplete.push(name.clone());
+                continue;
+            };
+            let Some(option) = topic.mirrors() else {
+                skipped.push(name.clone());
+                continue;
+            };
+            if let Err(stop) = check_identity(&source.cluster_id, original, option, topic) {
+                stopped.insert(name.clone(), stop);
+                continue;
+            }
+
+            if original.places.len() != topic.places.len() {
+                incomplete.push(name.clone());
+            }
+            let option = Text::new(option);
+            links.extend(original.places.iter().zip(&topic.places).map(|(source, copy)| Link {
+                source: source.clone(),
+                copy: copy.clone(),
+                option: option.clone(),
+            }));
+        }
+
+        // The mirrors of other clusters belong to other processes.
+        for (name, topic) in &copy.by_name {
+            let origin = topic.mirrors().and_then(MirrorSource::parse);
+            let is_ours = origin.is_some_and(|origin| origin.cluster_id == source.cluster_id);
+            if is_ours && !source.by_name.contains_key(name) {
+                stopped.insert(name.clone(), Stop::NoTopic);
+            }
+        }
+        Layout { source, copy, links, stopped, incomplete, skipped }
+    }
+
+    pub(super) fn source_places(&self) -> Vec<&Place> {
+        self.links.iter().map(|link| &link.source).collect()
+    }
+
+    pub(super) fn copy_places(&self) -> Vec<&Place> {
+        self.links.iter().map(|link| &link.copy).collect()
+    }
+}
+
+fn check_identity(
+    cluster_id: &str,
+    original: &Topic,
+    option: &str,
+    copy: &Topic,
+) -> Result<(), Stop> {
+    let origin = MirrorSource::parse(option).ok_or(Stop::OtherTopic)?;
+    if origin.cluster_id != cluster_id {
+        return Err(Stop::OtherCluster(origin.cluster_id));
+    }
+
+    // An upgrade of the source gives ids to topics that had none. Without ids, only the records and
+    // the number of partitions show a new topic.
+    let is_other = match (origin.topic_id, original.id) {
+        (TopicId::ZERO, _) | (_, TopicId::ZERO) => {
+            (1..copy.places.len()).contains(&original.places.len())
+        }
+        (recorded, current) => recorded != current,
+    };
+    if is_other { Err(Stop::OtherTopic) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn topic(name: &str, id: u8, partitions: i32, mirrors: Option<(&str, u8)>) -> (String, Topic) {
+        let topic_id = TopicId([id; 16]);
+        let place = |index| Place {
+            topic: Text::new(name),
+            topic_id,
+            index,
+            leader: None,
+            leader_epoch: 0,
+        };
+        let option = mirrors.map(|(cluster, id)| format!("{cluster}/{}", TopicId([id; 16])));
+        let options = option.map(|option| (SOURCE.to_owned(), option)).into_iter().collect();
+        (
+            name.to_owned(),
+            Topic { id: topic_id, places: (0..partitions).map(place).collect(), options },
+        )
+    }
+
+    #[test]
+    fn a_copy_is_continued_only_from_the_topic_that_it_was_made_of() {
+        let originals = ["again", "foreign", "grown", "idless", "new", "plain", "upgraded"];
+        let by_name = originals.map(|name| topic(name, u8::from(name != "idless"), 2, None)).into();
+        let source = Topics { cluster_id: "old".to_owned(), by_name };
+        let by_name = BTreeMap::from([
+            topic("again", 9, 2, Some(("old", 2))),
+            topic("deleted", 9, 2, Some(("old", 1))),
+            topic("elsewhere", 9, 2, Some(("third", 1))),
+            topic("foreign", 9, 2, Some(("third", 1))),
+            topic("grown", 9, 1, Some(("old", 1))),
+            topic("idless", 9, 3, Some(("old", 0))),
+            topic("plain", 9, 2, None),
+            topic("upgraded", 9, 2, Some(("old", 0))),
+        ]);
+
+        let layout = Layout::pair(source, Topics { cluster_id: "new".to_owned(), by_name });
+        let links = Vec::from_iter(layout.links.iter().map(|link| link.copy.to_string()));
+        assert_eq!(links, ["grown-0", "upgraded-0", "upgraded-1"]);
+        assert_eq!(layout.incomplete, ["grown", "new"]);
+        assert_eq!(layout.skipped, ["plain"]);
+
+        let stops = [
+            ("again", Stop::OtherTopic),
+            ("deleted", Stop::NoTopic),
+            ("foreign", Stop::OtherCluster("third".to_owned())),
+            ("idless", Stop::OtherTopic),
+        ];
+        assert_eq!(layout.stopped, stops.map(|(name, stop)| (name.to_owned(), stop)).into());
+    }
+}

@@ -1,0 +1,427 @@
+//! `ottla mirror run`: watches the topics, keeps a copier for each leader at the source, and makes
+//! the rounds. All of that is one future, which may be dropped at any time.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::Poll;
+use std::time::Duration;
+
+use self::topics::TopicWatch;
+use super::copier::Copier;
+use super::layout::{Layout, Link, Place};
+use super::position::Bounds;
+use super::promotion::OpenTransaction;
+use super::rounds::{Purpose, Round, not_yet};
+use super::trouble::{Failed, Step, Stop, Trouble};
+use super::{Clusters, Settings};
+use crate::cluster::PartitionId;
+use crate::env::erased::Boxed;
+use crate::protocol::error::ErrorCode;
+use crate::protocol::messages::fetch_response::PartitionData;
+use crate::types::{Instant, TopicIdPartition};
+
+mod topics;
+
+/// A failure that may pass by itself is shown after this time. An election takes less.
+const PATIENCE: Duration = Duration::from_secs(15);
+/// A round that waits is shown after this time.
+const ROUND_PATIENCE: Duration = Duration::from_secs(60);
+/// How often a round looks whether the copy has reached its ends.
+const ROUND_POLL: Duration = Duration::from_secs(1);
+/// Far below `offsets.retention.minutes`, which is a week by default.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(3600);
+/// The fetch from one leader. A larger one is no faster.
+const FETCH_BYTES_MAX: u32 = 4 << 20;
+
+pub struct Mirror {
+    pub(super) clusters: Clusters,
+    pub(super) settings: Settings,
+    on_event: Box<dyn Fn(Event) + Send + Sync>,
+    state: Mutex<State>,
+}
+
+/// What the operator should know of, once.
+#[derive(Clone, Debug)]
+pub enum Event {
+    /// A copy was created, or has got more partitions.
+    Created {
+        topic: String,
+        partitions: usize,
+    },
+    Warning(String),
+    /// The copy is about to pass offsets that the source has deleted.
+    LossAccepted {
+        partition: PartitionId,
+        offsets: Range<i64>,
+        aborted: Vec<OpenTransaction>,
+    },
+}
+
+/// The state of a running mirror.
+#[derive(Clone, Debug, Default)]
+pub struct Progress {
+    pub partitions: usize,
+    /// By topic, the offsets that the copy lacks. `None` until all its partitions have answered.
+    pub lags: BTreeMap<String, Option<i64>>,
+    pub copied_bytes: u64,
+    /// When the last round of this process began.
+    pub round_ms: Option<i64>,
+    /// The topics and partitions that are not being copied, by the reason.
+    pub stopped: BTreeMap<String, Vec<String>>,
+    /// What keeps the mirror from reading the topics, following the starts or finishing a round.
+    pub failures: Vec<String>,
+}
+
+/// The work that is not that of one partition.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Job {
+    Topics,
+    NewCopies,
+    Starts,
+    Rounds,
+}
+
+#[derive(Default)]
+struct State {
+    layout: Option<Arc<Layout>>,
+    /// Counts the layouts from 1.
+    layout_number: u64,
+    /// The nodes that lead a partition of the layout at the source.
+    leaders: Vec<i32>,
+    /// A request has failed in a way that a newer layout may cure.
+    wants_layout: bool,
+    tombstone_deadlines: BTreeMap<String, i64>,
+    /// Has an entry for each link of the layout, and for no other.
+    partitions: BTreeMap<TopicIdPartition, Tracked>,
+    failures: BTreeMap<Job, Lasting>,
+    copied_bytes: u64,
+    /// With a limit of bytes, no fetch begins before this.
+    next_fetch: Option<Instant>,
+    round_ms: Option<i64>,
+}
+
+#[derive(Default)]
+struct Tracked {
+    bounds: Option<Bounds>,
+    /// When the last fetch was sent whose response has continued the copy.
+    confirmed_at: Option<Instant>,
+    trouble: Option<Lasting>,
+}
+
+/// The latest trouble of an unbroken series.
+struct Lasting {
+    since: Instant,
+    trouble: Trouble,
+}
+
+impl Lasting {
+    fn after(earlier: Option<Lasting>, trouble: Trouble, now: Instant) -> Lasting {
+        Lasting { since: earlier.map_or(now, |earlier| earlier.since), trouble }
+    }
+
+    fn text(&self, patience: Duration, now: Instant) -> Option<String> {
+        let may_pass = match &self.trouble {
+            Trouble::Failed(failed) => failed.is_transient() || failed.has_moved(),
+            Trouble::Stopped(stop) => matches!(stop, Stop::EndsEarly { .. }),
+        };
+        (!may_pass || now.since(self.since) >= patience).then(|| self.trouble.to_string())
+    }
+}
+
+impl Mirror {
+    pub fn new(
+        clusters: Clusters,
+        settings: Settings,
+        on_event: Box<dyn Fn(Event) + Send + Sync>,
+    ) -> Mirror {
+        Mirror { clusters, settings, on_event, state: Mutex::default() }
+    }
+
+    /// It fails only at its start, for a reason that will not pass. Afterwards it retries for ever,
+    /// and `progress` says what fails.
+    pub fn run(&self) -> Boxed<'_, Result<Infallible, Failed>> {
+        Box::pin(async move {
+            let mut watch = TopicWatch::new(self);
+            match watch.refresh().await {
+                Err(failed) if !failed.is_transient() => return Err(failed),
+                result => self.on_job(Job::Topics, result),
+            }
+
+            let mut jobs: [Boxed<'_, Infallible>; 3] = [
+                Box::pin(watch.run()),
+                Box::pin(topics::follow_starts(self)),
+                Box::pin(self.make_rounds()),
+            ];
+            let mut copiers = BTreeMap::<i32, Boxed<'_, ()>>::new();
+            let driven = poll_fn(|cx| {
+                for job in &mut jobs {
+                    let Poll::Pending = job.as_mut().poll(cx);
+                }
+
+                let leaders = self.state().leaders.clone();
+                for node in leaders {
+                    copiers.entry(node).or_insert_with(|| Box::pin(Copier::new(self, node).run()));
+                }
+                copiers.retain(|_, copier| copier.as_mut().poll(cx).is_pending());
+                Poll::Pending
+            });
+            driven.await
+        })
+    }
+
+    pub fn progress(&self) -> Progress {
+        let now = self.clusters.copy.now();
+        let state = self.state();
+        let mut progress = Progress {
+            partitions: state.partitions.len(),
+            copied_bytes: state.copied_bytes,
+            round_ms: state.round_ms,
+            ..Progress::default()
+        };
+
+        for (job, failure) in &state.failures {
+            let patience = if *job == Job::Rounds { ROUND_PATIENCE } else { PATIENCE };
+            progress.failures.extend(failure.text(patience, now).map(|text| match job {
+                Job::Rounds => format!("the offsets of groups are not copied: {text}"),
+                Job::Topics | Job::NewCopies | Job::Starts => text,
+            }));
+        }
+
+        let Some(layout) = &state.layout else { return progress };
+        for (topic, stop) in &layout.stopped {
+            progress.stopped.entry(stop.to_string()).or_default().push(topic.clone());
+        }
+        for link in &layout.links {
+            let tracked = &state.partitions[&link.key()];
+            let lag = progress.lags.entry(link.copy.topic.to_string()).or_insert(Some(0));
+            *lag = lag.zip(tracked.bounds).map(|(sum, bounds)| sum.saturating_add(bounds.lag()));
+
+            if let Some(text) = tracked.trouble.as_ref().and_then(|last| last.text(PATIENCE, now)) {
+                progress.stopped.entry(text).or_default().push(link.copy.to_string());
+            }
+        }
+        progress
+    }
+
+    async fn make_rounds(&self) -> Infallible {
+        let copy = &self.clusters.copy;
+        let mut renew_at = copy.now();
+        loop {
+            let began = copy.now();
+            let purpose = if began >= renew_at { Purpose::Renewal } else { Purpose::Ordinary };
+
+            let made = self.make_round(purpose).await;
+            if made.is_ok() && purpose == Purpose::Renewal {
+                renew_at = began.after(RENEWAL_INTERVAL);
+            }
+            self.on_job(Job::Rounds, made);
+
+            let pause = self.settings.round_interval.saturating_sub(copy.now().since(began));
+            copy.sleep(pause.max(self.settings.round_interval / 5)).await;
+        }
+    }
+
+    /// It waits as long as the copy is behind: with newer ends, a mirror that lags would never finish one.
+    async fn make_round(&self, purpose: Purpose) -> Result<(), Failed> {
+        let copy = &self.clusters.copy;
+        let round = Round::begin(&self.clusters, &self.settings, purpose).await?;
+        let read_at = copy.now();
+
+        loop {
+            copy.sleep(ROUND_POLL.min(self.settings.round_interval / 2)).await;
+            let copies = self.current_places(&round)?;
+            match self.check_reached(&round, &copies, read_at).await {
+                Ok(()) => break,
+                Err(failed) => self.on_job(Job::Rounds, Err(failed)),
+            }
+        }
+
+        round.commit(copy, &self.settings.groups, purpose).await?;
+        self.state().round_ms = Some(round.began_ms);
+        Ok(())
+    }
+
+    /// The copies of the round, with their present leaders. It fails if one is no longer mirrored.
+    fn current_places(&self, round: &Round) -> Result<Vec<Place>, Failed> {
+        let layout = self.state().layout.clone();
+        let links = layout.iter().flat_map(|layout| &layout.links);
+        let current: BTreeMap<_, _> = links.map(|link| (link.key(), link)).collect();
+
+        let place = |link: &Link| match current.get(&link.key()) {
+            Some(current) => Ok(current.copy.clone()),
+            None => Err(not_yet(format!("{} is not being copied", link.copy))),
+        };
+        round.layout.links.iter().map(place).collect()
+    }
+
+    /// `read_at` is when the ends of the round were known.
+    async fn check_reached(
+        &self,
+        round: &Round,
+        copies: &[Place],
+        read_at: Instant,
+    ) -> Result<(), Failed> {
+        // A copy may reach the end with records that the source has lost. Only a later fetch rules
+        // that out.
+        for place in copies {
+            let state = self.state();
+            let tracked = state.partitions.get(&(place.topic_id, place.index));
+            if tracked.and_then(|tracked| tracked.confirmed_at).is_none_or(|at| at < read_at) {
+                return Err(not_yet(format!("{place} is not being copied")));
+            }
+        }
+
+        match round.first_unstable(&self.clusters.copy, &Vec::from_iter(copies)).await? {
+            Some(place) => Err(not_yet(format!("{place} is behind, or has an open transaction"))),
+            None => Ok(()),
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("nothing panics while it holds the state")
+    }
+
+    fn on_job(&self, job: Job, result: Result<(), Failed>) {
+        let now = self.clusters.copy.now();
+        let mut state = self.state();
+        let earlier = state.failures.remove(&job);
+        if let Err(failed) = result {
+            state.failures.insert(job, Lasting::after(earlier, failed.into(), now));
+        }
+    }
+
+    fn publish(&self, layout: Layout, tombstone_deadlines: BTreeMap<String, i64>) {
+        let now = self.clusters.copy.now();
+        let mut state = self.state();
+
+        let mut before = std::mem::take(&mut state.partitions);
+        for link in &layout.links {
+            let mut tracked = before.remove(&link.key()).unwrap_or_default();
+            // No copier has such a partition, so none would report it.
+            if link.source.leader.is_none() && !tracked.has_diverged() {
+                let failed = Step::ReadSource.refused(ErrorCode::LeaderNotAvailable);
+                tracked.trouble = Some(Lasting::after(tracked.trouble, failed.into(), now));
+                state.wants_layout = true;
+            }
+            state.partitions.insert(link.key(), tracked);
+        }
+
+        state.leaders = layout.links.iter().filter_map(|link| link.source.leader).collect();
+        state.leaders.sort_unstable();
+        state.leaders.dedup();
+
+        state.layout = Some(Arc::new(layout));
+        state.layout_number += 1;
+        state.tombstone_deadlines = tombstone_deadlines;
+    }
+}
+
+impl Tracked {
+    fn has_diverged(&self) -> bool {
+        let trouble = self.trouble.as_ref().map(|last| &last.trouble);
+        matches!(trouble, Some(Trouble::Stopped(Stop::OtherRecords { .. })))
+    }
+}
+
+/// What the copiers read and report.
+impl Mirror {
+    pub(super) fn report(&self, event: Event) {
+        (self.on_event)(event);
+    }
+
+    /// The layout and its number, if it is newer than the one with `number`.
+    pub(super) fn layout_after(&self, number: u64) -> Option<(u64, Arc<Layout>)> {
+        let state = self.state();
+        let layout = state.layout.clone().filter(|_| state.layout_number > number)?;
+        Some((state.layout_number, layout))
+    }
+
+    /// Such a partition is not compared again: the source may compact the batch that shows it.
+    pub(super) fn has_diverged(&self, key: TopicIdPartition) -> bool {
+        self.state().partitions.get(&key).is_some_and(Tracked::has_diverged)
+    }
+
+    pub(super) fn may_lack_tombstones(&self, link: &Link) -> bool {
+        let now_ms = self.clusters.copy.wall_ms();
+        self.state().tombstone_deadlines.get(&*link.copy.topic).is_none_or(|last| now_ms > *last)
+    }
+
+    /// Waits as the limit of bytes demands. Returns how much the next fetch may bring.
+    pub(super) async fn wait_for_turn(&self) -> u32 {
+        let copy = &self.clusters.copy;
+        let next_fetch = self.state().next_fetch;
+        if let Some(at) = next_fetch.filter(|at| *at > copy.now()) {
+            copy.sleep(at.since(copy.now())).await;
+        }
+
+        // All copiers together fetch for a quarter of a second ahead of the limit, at most.
+        let ahead = self.settings.bytes_per_second_max.map_or(u64::MAX, |rate| rate / 4);
+        let all = u64::from(self.settings.fetch_bytes_max).min(ahead);
+        let share = all / self.state().leaders.len().max(1) as u64;
+        (share as u32).clamp(2, FETCH_BYTES_MAX)
+    }
+
+    /// Counts fetched bytes for the limit.
+    pub(super) fn charge(&self, bytes: usize) {
+        let Some(rate) = self.settings.bytes_per_second_max.filter(|_| bytes > 0) else { return };
+        let now = self.clusters.copy.now();
+        let mut state = self.state();
+
+        let from = state.next_fetch.map_or(now, |at| at.max(now));
+        state.next_fetch = Some(from.after(Duration::from_secs_f64(bytes as f64 / rate as f64)));
+    }
+
+    pub(super) fn on_located(&self, key: TopicIdPartition, bounds: Option<Bounds>) {
+        if let Some(tracked) = self.state().partitions.get_mut(&key) {
+            tracked.bounds = bounds.or(tracked.bounds);
+        }
+    }
+
+    /// To be called for a response that continues the copy. With `is_idle`, no append follows.
+    pub(super) fn on_fetched(
+        &self,
+        key: TopicIdPartition,
+        data: &PartitionData,
+        sent_at: Instant,
+        is_idle: bool,
+    ) {
+        let mut state = self.state();
+        let Some(tracked) = state.partitions.get_mut(&key) else { return };
+        let Some(bounds) = &mut tracked.bounds else { return };
+
+        bounds.source_start = data.log_start_offset;
+        bounds.source_end = data.high_watermark;
+        if data.high_watermark >= bounds.copy_end {
+            tracked.confirmed_at = Some(sent_at);
+        }
+        if is_idle && data.high_watermark == bounds.copy_end && !tracked.has_diverged() {
+            tracked.trouble = None;
+        }
+    }
+
+    pub(super) fn on_appended(&self, key: TopicIdPartition, end: i64, bytes: usize) {
+        let mut state = self.state();
+        state.copied_bytes += bytes as u64;
+
+        let Some(tracked) = state.partitions.get_mut(&key) else { return };
+        tracked.bounds.iter_mut().for_each(|bounds| bounds.copy_end = end);
+        if !tracked.has_diverged() {
+            tracked.trouble = None;
+        }
+    }
+
+    pub(super) fn on_trouble(&self, key: TopicIdPartition, trouble: Trouble) {
+        let now = self.clusters.copy.now();
+        let mut state = self.state();
+        state.wants_layout |= matches!(&trouble, Trouble::Failed(failed) if failed.is_transient());
+
+        if let Some(tracked) = state.partitions.get_mut(&key).filter(|known| !known.has_diverged())
+        {
+            tracked.confirmed_at = None;
+            tracked.trouble = Some(Lasting::after(tracked.trouble.take(), trouble, now));
+        }
+    }
+}
