@@ -213,8 +213,11 @@ impl<'a> Step<'a> {
                 step.add_row("set", key, own(key), value.clone());
             }
         }
+        // Other commands own these options. Unsetting that of a mirror would promote it.
         let is_kept = |key: &String| {
-            wanted.options.0.contains_key(key) || throttle::REPLICAS.contains(&key.as_str())
+            wanted.options.0.contains_key(key)
+                || throttle::REPLICAS.contains(&key.as_str())
+                || key == ottla_config::config::mirror::SOURCE
         };
         for (key, option) in options.iter().filter(|(key, it)| it.is_set && !is_kept(key)) {
             step.options.0.insert(key.clone(), None);

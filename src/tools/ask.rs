@@ -6,8 +6,8 @@ use crate::config::offline::RunCheck;
 use crate::failure::Failure;
 use crate::session::{Flags, Running, Session};
 use crate::{
-    acl, apply, bench, cluster, config, consume, freshness, group, produce, queue, quota, schema,
-    top, topic, txn, user,
+    acl, apply, bench, cluster, config, consume, freshness, group, mirror, produce, queue, quota,
+    schema, top, topic, txn, user,
 };
 
 /// What brokers are asked for, here or elsewhere.
@@ -37,6 +37,8 @@ pub enum Ask {
     Cluster(cluster::Arguments),
     /// List and describe transactions, and find and abort those that hang.
     Txn(txn::Arguments),
+    /// Copy topics and groups from another Kafka with their offsets, and take over from it.
+    Mirror(mirror::Arguments),
     /// Create and change topics until they are as a file says.
     Apply(apply::Arguments),
     /// Measure throughput and latency, on a topic of its own.
@@ -60,6 +62,7 @@ impl Ask {
             Ask::Quota(arguments) => &arguments.flags,
             Ask::Cluster(arguments) => &arguments.flags,
             Ask::Txn(arguments) => &arguments.flags,
+            Ask::Mirror(arguments) => &arguments.flags,
             Ask::Apply(arguments) => &arguments.flags,
             Ask::Bench(arguments) => &arguments.flags,
             Ask::Top(arguments) => &arguments.flags,
@@ -81,6 +84,7 @@ impl Ask {
             Ask::Produce(_)
             | Ask::Consume(_)
             | Ask::Schema(_)
+            | Ask::Mirror(_)
             | Ask::Apply(_)
             | Ask::Bench(_)
             | Ask::Top(_) => false,
@@ -108,6 +112,7 @@ impl Ask {
             Ask::Quota(arguments) => quota::run(session, arguments).await,
             Ask::Cluster(arguments) => cluster::run(session, arguments).await,
             Ask::Txn(arguments) => txn::run(session, arguments).await,
+            Ask::Mirror(arguments) => Box::pin(mirror::run(session, arguments)).await,
             Ask::Apply(arguments) => apply::run(session, arguments).await,
             Ask::Bench(arguments) => bench::run(session, arguments).await,
             Ask::Top(arguments) => top::run(session, arguments).await,

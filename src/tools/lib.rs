@@ -39,6 +39,7 @@ mod freshness;
 mod group;
 pub mod kafka;
 mod log_dirs;
+mod mirror;
 pub mod optimization;
 pub mod output;
 mod partitions;

@@ -127,7 +127,7 @@ pub fn error_of(code: i16) -> Option<ErrorCode> {
     (code != ErrorCode::None).then_some(code)
 }
 
-fn exit_code(code: ErrorCode) -> u8 {
+pub(crate) fn exit_code(code: ErrorCode) -> u8 {
     match code {
         ErrorCode::UnknownTopicOrPartition
         | ErrorCode::UnknownTopicId

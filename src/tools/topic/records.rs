@@ -13,6 +13,7 @@ use ottla_base::types::Offset;
 use ottla_base::types::cold::ColdSort;
 use ottla_client::client::Topic;
 use ottla_client::client::offsets::{Isolation, PartitionOffsets, Position};
+use ottla_config::config::mirror;
 use ottla_protocol::messages::metadata_response::MetadataResponseTopic;
 use serde::Serialize;
 
@@ -213,6 +214,9 @@ pub async fn print_headlines(
         let sizes = all.iter().filter(|it| it.topic == name).map(|it| dirs.size(&it.id()));
         let mut words = vec![format!("topic {name}"), format!("id {}", topic.topic_id)];
         words.extend(sizes.sum::<Option<u64>>().map(size));
+        if options.get(name).is_some_and(|own| own.contains_key(mirror::SOURCE)) {
+            words.push("a mirror, which takes no records of producers".to_owned());
+        }
         let set = options.get(name).into_iter().flatten().filter(|(_, option)| option.is_set);
         words.extend(set.map(|(key, option)| format!("{key}={}", option.value)));
         session.output.text(&visible(&words.join("  ")))?;
