@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::error::ErrorCode;
 use crate::frame::RequestFrame;
-use crate::records::batch::Batch;
+use crate::records::batch::{Batch, BatchHeader, NONE};
 use crate::types::{ProducerId, TopicId};
 use crate::wire::reader::Reader;
 use crate::wire::writer::Writer;
@@ -135,6 +135,11 @@ pub fn id_at_source(mirrored: ProducerId) -> ProducerId {
 /// Whether the id is that of a producer of another cluster.
 pub fn is_mirrored_id(id: ProducerId) -> bool {
     id.0 >= FIRST_MIRRORED_ID
+}
+
+/// Whether this is an empty batch with which a mirror has filled a gap between the source's offsets.
+pub fn is_filler(batch: &BatchHeader) -> bool {
+    batch.body_bytes() == 0 && batch.producer_id().is_none() && batch.max_timestamp_ms() == NONE
 }
 
 /// The batch as the copy stores it. Its records are not touched.

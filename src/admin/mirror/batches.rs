@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 
 use super::trouble::Stop;
-use crate::protocol::mirror::{OFFSETS_MAX, mirrored_id};
-use crate::protocol::records::batch::{Batch, BatchError, NONE};
+use crate::protocol::mirror::{OFFSETS_MAX, is_filler, mirrored_id};
+use crate::protocol::records::batch::{Batch, BatchError};
 use crate::protocol::records::build::{BatchBuilder, BatchOptions};
 use crate::protocol::records::record::{Record, RecordError};
 use crate::types::Offset;
@@ -176,10 +176,6 @@ impl Chunk {
         };
         true
     }
-}
-
-pub(super) fn is_filler(batch: &Batch) -> bool {
-    batch.record_count() == 0 && batch.producer_id().is_none() && batch.max_timestamp_ms() == NONE
 }
 
 /// Whether a log from offset 0 that ends with this batch has only fillers: all before it are full.

@@ -12,6 +12,7 @@ use super::requests::{self, Fetch, PARTITION_BYTES_MAX, Wanted};
 use super::trouble::{Step, Stop, Trouble};
 use crate::client::fetch::{EARLIEST, LATEST};
 use crate::client::offsets::Isolation;
+use crate::protocol::mirror::is_filler;
 use crate::protocol::records::batch::Batch;
 use crate::{Admin, Error};
 
@@ -119,7 +120,7 @@ async fn compare(source: &Admin, links: &[&Link], read: Vec<ReadBatch>, all: &mu
             position.has_records = bounds.copy_start > 0 || !batches::is_initial_filler(&last);
         }
         // If the source has deleted the batch, only the ids of the topic can show a new one.
-        if !batches::is_filler(&last) && bounds.source_start < bounds.copy_end {
+        if !is_filler(&last) && bounds.source_start < bounds.copy_end {
             let place = &links[at].source;
             let offset = bounds.copy_end - 1;
             originals.waiting.insert(at, Wanted { place, offset, bytes_max: last.size_bytes() });

@@ -28,7 +28,8 @@ use crate::log::txn_blocks::TxnBlocks;
 use crate::log::txn_index::{self, AbortedTxn, TxnChecksum};
 use crate::log::unwritten_indexes::UnwrittenIndexes;
 use crate::log::write_error::is_out_of_resources;
-use crate::protocol::records::batch::{Batch, BatchHeader, HEADER_BYTES, NONE};
+use crate::protocol::mirror::is_filler;
+use crate::protocol::records::batch::{Batch, BatchHeader, HEADER_BYTES};
 use crate::types::Offset;
 
 /// What to read.
@@ -374,11 +375,10 @@ impl<E: Env> IndexLookup<E> {
     }
 }
 
-/// The offset behind the batch, if it is an empty one with which a mirror has filled a gap. No reader
-/// will verify a filler that is passed, so a corrupt one does not count.
+/// The offset behind the batch, if it is a filler. No reader will verify a filler that is passed, so
+/// a corrupt one does not count.
 fn filler_end(batch: &BatchHeader) -> Option<Offset> {
-    let is_empty = batch.body_bytes() == 0 && batch.producer_id().is_none();
-    if !is_empty || batch.max_timestamp_ms() != NONE {
+    if !is_filler(batch) {
         return None;
     }
 
