@@ -165,7 +165,8 @@ pub fn run_program(
         command.arg("--keep").arg(dir);
     }
     if let Some(until_ms) = program.until_ms {
-        command.arg("--until-ms").arg(until_ms.to_string());
+        // These are the candidates of a shrink. Hundreds of them are expected to panic.
+        command.arg("--until-ms").arg(until_ms.to_string()).stderr(Stdio::null());
     }
     let mut child = command.spawn().map_err(|error| format!("no process: {error}"))?;
     let begun = Instant::now();
