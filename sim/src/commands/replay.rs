@@ -109,6 +109,12 @@ pub fn replay(arguments: &Arguments) -> i32 {
     if let Err(error) = artifacts::write_artifacts(&dir, &plan, &report, &history) {
         eprintln!("the remains of the run are not kept: {error}");
     }
+    if failure.is_vacuous() {
+        // A shrunk plan ends so when its bug is fixed, and its user must not look for another one.
+        println!("{}", artifacts::headline(&report));
+        println!("nothing broke, but the run proves little; the exit code says so");
+        return failure.kind as i32;
+    }
     let kept = dir.join(artifacts::PLAN_FILE);
     let command = artifacts::replay_command(&plan, arguments.which.file().unwrap_or(&kept));
     println!("{}", artifacts::failure_text(&report, &command, &dir));
