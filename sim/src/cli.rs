@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use clap::{Parser, Subcommand};
+use ottla_weaver::weave::VARIABLE;
 
 use crate::commands::{
     artifacts, batch, complain, corpus, determinism, drill, fields, files, judge, night, process,
@@ -64,7 +65,12 @@ enum Verb {
 }
 
 pub fn main() -> i32 {
-    match Cli::parse().command {
+    let command = Cli::parse().command;
+    if let Err(error) = check_planted_bugs(&std::env::var(VARIABLE).unwrap_or_default()) {
+        return complain(&error);
+    }
+
+    match command {
         Verb::Run(arguments) => run::run(&arguments),
         Verb::Night(arguments) => night::run(&arguments),
         Verb::Replay(arguments) => replay::replay(&arguments),
@@ -83,6 +89,16 @@ pub fn main() -> i32 {
         Verb::Judge(arguments) => judge::judge(&arguments),
         Verb::List => list(),
         Verb::One(arguments) => process::one(&arguments),
+    }
+}
+
+/// The switch passes over what is no number, so a run would seem to pass with the bug.
+fn check_planted_bugs(numbers: &str) -> Result<(), String> {
+    match numbers.split(',').find(|number| !number.is_empty() && number.parse::<u16>().is_err()) {
+        Some(other) => Err(format!(
+            "{VARIABLE} has {other:?}, and takes numbers. Planted bugs are numbered from 60001, in the order of `mutants --list`"
+        )),
+        None => Ok(()),
     }
 }
 
