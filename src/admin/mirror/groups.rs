@@ -45,7 +45,9 @@ pub(super) struct Group {
 pub(super) struct GroupReader<'a> {
     pub admin: &'a Admin,
     pub step: Step,
-    /// Whether an offset that a transaction may still change is an error.
+    /// The offsets in other topics are left out, with their errors.
+    pub topics: &'a Patterns,
+    /// Whether it is an error if a group may be missing, or a transaction may still change an offset.
     pub require_stable: bool,
 }
 
@@ -58,7 +60,11 @@ pub(super) enum Note {
     Round { began_ms: i64 },
 }
 
-impl GroupReader<'_> {
+impl<'a> GroupReader<'a> {
+    pub(super) fn of_copy(admin: &'a Admin, topics: &'a Patterns) -> GroupReader<'a> {
+        GroupReader { admin, step: Step::ReadCopyGroups, topics, require_stable: false }
+    }
+
     /// The selected groups that have offsets. The cluster leaves out those that the user may not
     /// describe, without an error.
     pub(super) async fn read(self, names: &Patterns) -> Result<BTreeMap<String, Group>, Failed> {
@@ -82,7 +88,7 @@ impl GroupReader<'_> {
             for names in names.chunks(GROUPS_PER_REQUEST) {
                 for fetched in self.fetch(node, names).await? {
                     let name = fetched.group_id.to_string();
-                    let commits = commits_of(fetched);
+                    let commits = self.commits_of(fetched);
                     let commits = commits.map_err(|error| self.step.failed(error).of(&name))?;
                     found.entry(name).or_default().commits = commits;
                 }
@@ -112,6 +118,37 @@ impl GroupReader<'_> {
         Ok(groups)
     }
 
+    /// The offsets of one group, from its coordinator.
+    pub(super) async fn read_one(self, name: &str) -> Result<Commits, Failed> {
+        let request = self.request(&[name.to_owned()]);
+        let read = self.admin.retry(|| async {
+            let coordinator = Coordinators::Groups.find(self.admin, name).await?;
+            self.commits_of(only(self.admin.call(Some(coordinator), &request).await?.groups)?)
+        });
+        read.await.map_err(|error| self.step.failed(error).of(format!("group {name}")))
+    }
+
+    fn commits_of(self, group: OffsetFetchResponseGroup) -> Result<Commits, Error> {
+        let mut commits = Commits::new();
+        if group.error_code == ErrorCode::GroupIdNotFound.code() {
+            return Ok(commits);
+        }
+        check(group.error_code, None)?;
+
+        for topic in group.topics.into_iter().filter(|topic| self.topics.selects(&topic.name)) {
+            for partition in topic.partitions {
+                check(partition.error_code, None)?;
+                if partition.committed_offset >= 0 {
+                    let metadata =
+                        partition.metadata.as_ref().map(Text::detach).unwrap_or_default();
+                    let commit = Commit { offset: partition.committed_offset, metadata };
+                    commits.insert((topic.name.to_string(), partition.partition_index), commit);
+                }
+            }
+        }
+        Ok(commits)
+    }
+
     fn request(self, names: &[String]) -> OffsetFetchRequest {
         let group = |name: &String| OffsetFetchRequestGroup {
             group_id: Text::new(name),
@@ -124,26 +161,6 @@ impl GroupReader<'_> {
             ..Default::default()
         }
     }
-}
-
-fn commits_of(group: OffsetFetchResponseGroup) -> Result<Commits, Error> {
-    let mut commits = Commits::new();
-    if group.error_code == ErrorCode::GroupIdNotFound.code() {
-        return Ok(commits);
-    }
-    check(group.error_code, None)?;
-
-    for topic in group.topics {
-        for partition in topic.partitions {
-            check(partition.error_code, None)?;
-            if partition.committed_offset >= 0 {
-                let metadata = partition.metadata.as_ref().map(Text::detach).unwrap_or_default();
-                let commit = Commit { offset: partition.committed_offset, metadata };
-                commits.insert((topic.name.to_string(), partition.partition_index), commit);
-            }
-        }
-    }
-    Ok(commits)
 }
 
 /// Commits without a leader epoch. With an epoch of the source, a consumer of Java would wait for
@@ -183,12 +200,7 @@ pub(super) async fn commit(copy: &Admin, group: &str, commits: &Commits) -> Resu
 /// The offsets of the mirror's own group. Each topic has one in partition 0, and a promoted topic
 /// in all partitions.
 pub(super) async fn own_commits(copy: &Admin) -> Result<Commits, Failed> {
-    let reader = GroupReader { admin: copy, step: Step::ReadCopyGroups, require_stable: false };
-    let request = reader.request(&[OWN_GROUP.to_owned()]);
-
-    let read = Coordinators::Groups
-        .submit(copy, OWN_GROUP, &request, |response| commits_of(only(response.groups)?));
-    read.await.map_err(|error| reader.step.failed(error).of(format!("group {OWN_GROUP}")))
+    GroupReader::of_copy(copy, &Patterns::all()).read_one(OWN_GROUP).await
 }
 
 impl Note {

@@ -322,7 +322,7 @@ async fn last_round(
     if let Some(place) = round.first_unstable(&clusters.copy, &round.layout.copy_places()).await? {
         return Err(not_yet(format!("{place} has an open transaction. End it at the source")));
     }
-    let outcomes = round.commit(&clusters.copy, &settings.groups, Purpose::Last).await?;
+    let outcomes = round.commit(&clusters.copy, settings, Purpose::Last).await?;
     Ok((round.layout, outcomes))
 }
 

@@ -16,7 +16,7 @@ use super::groups::{self, Commits, Group, GroupReader, Note, OWN_GROUP};
 use super::layout::{Layout, Options, Place};
 use super::requests::{self, all_of};
 use super::trouble::{Failed, Step, Trouble};
-use super::{Clusters, Patterns, Settings};
+use super::{Clusters, Settings};
 use crate::client::fetch::LATEST;
 use crate::client::offsets::Isolation;
 use crate::offsets::Offsets;
@@ -67,9 +67,12 @@ impl Round {
         purpose: Purpose,
     ) -> Result<Round, Failed> {
         let began_ms = clusters.copy.wall_ms();
-        let require_stable = purpose == Purpose::Last;
-        let reader =
-            GroupReader { admin: &clusters.source, step: Step::ReadSourceGroups, require_stable };
+        let reader = GroupReader {
+            admin: &clusters.source,
+            step: Step::ReadSourceGroups,
+            topics: &settings.topics,
+            require_stable: purpose == Purpose::Last,
+        };
 
         let mut groups = reader.read(&settings.groups).await?;
         let layout = Layout::read(clusters, &settings.topics).await?;
@@ -110,25 +113,33 @@ impl Round {
     pub(super) async fn commit(
         &self,
         copy: &Admin,
-        names: &Patterns,
+        settings: &Settings,
         purpose: Purpose,
     ) -> Result<GroupOutcomes, Failed> {
-        let reader = GroupReader { admin: copy, step: Step::ReadCopyGroups, require_stable: true };
-        let mut at_copy = reader.read(names).await?;
+        let reader = GroupReader::of_copy(copy, &settings.topics);
+        let mut at_copy = reader.read(&settings.groups).await?;
 
         let mut outcomes = GroupOutcomes::default();
         let mut failure = None;
         for (name, original) in &self.groups {
-            let current = at_copy.remove(name).unwrap_or_default();
-            if current.has_members {
+            let listed = at_copy.remove(name);
+            if listed.as_ref().is_some_and(|group| group.has_members) {
                 outcomes.in_use.push(name.clone());
                 continue;
             }
 
-            let commits = forward(&original.commits, &current.commits, purpose);
-            let list = match groups::commit(copy, name, &commits).await {
-                Ok(()) if is_ahead(&current.commits, &original.commits) => &mut outcomes.ahead,
-                Ok(()) => &mut outcomes.copied,
+            let committed = async {
+                // A list lacks the groups whose coordinator moves.
+                let current = match listed {
+                    Some(group) => group.commits,
+                    None => reader.read_one(name).await?,
+                };
+                groups::commit(copy, name, &forward(&original.commits, &current, purpose)).await?;
+                Ok::<Commits, Failed>(current)
+            };
+            let list = match committed.await {
+                Ok(before) if is_ahead(&before, &original.commits) => &mut outcomes.ahead,
+                Ok(_) => &mut outcomes.copied,
                 Err(failed) if GROUP_IN_USE.iter().any(|code| failed.error.is(*code)) => {
                     &mut outcomes.in_use
                 }

@@ -239,7 +239,7 @@ impl Mirror {
             }
         }
 
-        round.commit(copy, &self.settings.groups, purpose).await?;
+        round.commit(copy, &self.settings, purpose).await?;
         self.state().round_ms = Some(round.began_ms);
         Ok(())
     }
