@@ -138,11 +138,13 @@ function Facts({ name }: { name: string }): VNode | null {
   const rate = useRate(row);
   if (!row) return null;
 
+  const source = options?.options.find((option) => option.name === "mirror.source")?.value;
   const facts = {
     "Records by offset": count(row.records),
     "On disk": size(row.size_bytes),
     Rate: rate === null ? NONE : `${count(Number(rate.toFixed(rate < 10 ? 1 : 0)))}/s`,
     Retention: options ? retention(options) : NONE,
+    ...(source && { "Mirror of cluster": [source.replace(/\/[^/]*$/, " "), <Badge kind="warn">Read-only</Badge>] }),
   };
   return (
     <dl class="facts">
