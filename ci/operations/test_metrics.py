@@ -100,6 +100,7 @@ def test_prometheus_sees_known_traffic_and_faults_and_answers_the_dashboard(watc
         wait_until(lambda query=query: prometheus.values(query.replace("$job", "ottla").replace("$__rate_interval", "1m")), 20)
     alerts = set(re.findall(r"\b(?:kafka|ottla|process)_\w+", (MONITORING / "alerts.yml").read_text()))
     unused = {"certificate_expiry_timestamp_seconds", "share_dead_letters_waiting", "object_store_failing", "backup_age_seconds"}
+    unused.add("mirror_round_age_seconds")
     assert {name.removeprefix("ottla_") for name in alerts if not prometheus.values(name)} == unused
     assert prometheus.values('ALERTS{severity="critical"}') == []
 

@@ -269,3 +269,16 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: ottla, instance: a, kind: transaction_blocked }
             exp_annotations: { summary: "A transaction does not end, and read_committed consumers wait. Run ottla cluster health." }
+  - interval: 1m
+    input_series:
+      - { series: 'ottla_mirror_round_age_seconds{job="ottla-mirror",instance="a"}', values: 5x9 65+60x30 }
+      - { series: 'up{job="ottla-mirror",instance="b"}', values: 1x19 0x20 }
+    alert_rule_test:
+      - { eval_time: 13m, alertname: OttlaMirrorStalled }
+      - eval_time: 25m
+        alertname: OttlaMirrorStalled
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ottla-mirror, instance: a }
+            exp_annotations: { summary: "The copy of another cluster is not current. Run ottla mirror status." }
+          - exp_labels: { severity: warning, job: ottla-mirror, instance: b }
+            exp_annotations: { summary: "The copy of another cluster is not current. Run ottla mirror status." }
