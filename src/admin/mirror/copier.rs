@@ -281,7 +281,8 @@ impl<'a> Copier<'a> {
         position: Position,
         next: i64,
     ) -> Result<Chunk, Trouble> {
-        let open = requests::open_transactions(self.copy(), &link.copy).await?;
+        let described = requests::open_transactions(self.copy(), &[&link.copy]).await;
+        let open = described.into_iter().next().expect("each partition has a result")?;
         if open.len() as i64 > next - position.end {
             // The source's start moves on, and then the gap has room for all markers.
             return Err(Stop::RecordsDeleted { copy_end: position.end, next }.into());

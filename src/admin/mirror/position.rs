@@ -12,6 +12,7 @@ use super::requests::{self, Fetch, PARTITION_BYTES_MAX, Wanted};
 use super::trouble::{Step, Stop, Trouble};
 use crate::client::fetch::{EARLIEST, LATEST};
 use crate::client::offsets::Isolation;
+use crate::protocol::error::ErrorCode;
 use crate::protocol::mirror::is_filler;
 use crate::protocol::records::batch::Batch;
 use crate::{Admin, Error};
@@ -109,7 +110,12 @@ async fn compare(source: &Admin, links: &[&Link], read: Vec<ReadBatch>, all: &mu
     for ReadBatch { at, batch } in read {
         let bounds = all[at].bounds.expect("only partitions with bounds are read");
         let last = match batch {
-            Ok(last) => last,
+            Ok(last) if last.next_offset().0 == bounds.copy_end => last,
+            // The copy has grown meanwhile, and the fetch has passed a filler.
+            Ok(_) => {
+                all[at].position = Err(Step::ReadCopy.refused(ErrorCode::OffsetOutOfRange).into());
+                continue;
+            }
             Err(trouble) => {
                 all[at].position = Err(trouble);
                 continue;

@@ -137,16 +137,10 @@ async fn abort_mirrored_transactions(
         return Err(not_yet(format!("the leader of {place} does not know of the promotion yet")));
     }
 
-    // The partitions are many, and few have an open transaction. The ends are read first, because
-    // producers may write already.
-    let read = |isolation| requests::offsets(copy, Step::ReadCopy, &places, LATEST, isolation);
-    let ends = all_of(&places, read(Isolation::ReadUncommitted).await)?;
-    let stable = all_of(&places, read(Isolation::ReadCommitted).await)?;
-
-    for at in (0..places.len()).filter(|at| stable[*at] < ends[*at]) {
-        let place = places[at];
-        let open = requests::open_transactions(copy, place).await;
-        for producer in open.map_err(|failed| failed.of(place))? {
+    // The last stable offset would not show a transaction whose records have been deleted.
+    let open = all_of(&places, requests::open_transactions(copy, &places).await)?;
+    for (place, producers) in places.iter().zip(open) {
+        for producer in producers {
             if is_mirrored_id(ProducerId(producer.producer_id)) {
                 on_abort(&OpenTransaction::of(place, &producer));
                 let aborted = abort(copy, place, &producer).await;

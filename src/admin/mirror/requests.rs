@@ -33,10 +33,14 @@ use crate::protocol::mirror::{
 };
 use crate::protocol::wire::{Records, Text};
 use crate::types::TopicId;
-use crate::{Admin, Error, check, join_all, only};
+use crate::{Admin, Error, check, join_all};
 
 /// The default of a consumer's `max.partition.fetch.bytes`. A larger batch comes all the same.
 pub(super) const PARTITION_BYTES_MAX: u32 = 1 << 20;
+/// A partition may have thousands of producers, and DescribeProducers lists them all.
+const DESCRIBED_PARTITIONS_MAX: usize = 50;
+/// The epoch of a fetch that opens no session.
+const NO_SESSION: i32 = -1;
 
 pub(super) type Results<T> = Vec<Result<T, Failed>>;
 
@@ -101,6 +105,11 @@ impl<T> Collector<T> {
         indexes.iter().for_each(|at| self.results[*at] = Some(Err(failed.clone())));
     }
 
+    /// Without a response, the partitions at `indexes` have failed.
+    fn unless_failed<R>(&mut self, indexes: &[usize], response: Result<R, Error>) -> Option<R> {
+        response.map_err(|error| self.fail(indexes, error)).ok()
+    }
+
     fn finish(self) -> Results<T> {
         let incomplete = || Err(self.step.failed(CallError::IncompleteResponse));
         self.results.into_iter().map(|result| result.unwrap_or_else(incomplete)).collect()
@@ -145,18 +154,18 @@ pub(super) async fn offsets(
             topics: topics
                 .map(|(name, partitions)| ListOffsetsTopic { name, partitions })
                 .collect(),
-            timeout_ms: admin.timeout_ms(),
+            ..ListOffsetsRequest::default()
         }
     };
     let requests = Vec::from_iter(leaders.iter().map(|(node, led)| (*node, request(led))));
 
     let indexes = by_name(places.iter().copied());
     for (node, response) in admin.call_each(requests).await {
-        let topics = response.map(|response| response.topics).unwrap_or_else(|error| {
-            collector.fail(&leaders[&node], error);
-            Vec::new()
-        });
-        for topic in topics {
+        for topic in collector
+            .unless_failed(&leaders[&node], response)
+            .into_iter()
+            .flat_map(|all| all.topics)
+        {
             for partition in topic.partitions {
                 if let Some(at) = indexes.get(&(topic.name.clone(), partition.partition_index)) {
                     collector.set(*at, partition.error_code, partition.offset);
@@ -218,6 +227,7 @@ impl Fetch {
             min_bytes: self.bytes_min as i32,
             max_bytes: self.bytes_max as i32,
             isolation_level: (self.isolation == Isolation::ReadCommitted).into(),
+            session_epoch: NO_SESSION,
             topics: topics.collect(),
             ..FetchRequest::default()
         }
@@ -307,22 +317,39 @@ pub(super) async fn are_mirrors(copy: &Admin, places: &[&Place]) -> Results<bool
     append(copy, &appends).await.into_iter().map(is_mirror).collect()
 }
 
-/// The producers that have an open transaction in a partition of the copy.
+/// The producers that have an open transaction in each partition of the copy.
 pub(super) async fn open_transactions(
     copy: &Admin,
-    place: &Place,
-) -> Result<Vec<ProducerState>, Failed> {
-    let topic = TopicRequest { name: place.topic.clone(), partition_indexes: vec![place.index] };
-    let described = async {
-        let request = DescribeProducersRequest { topics: vec![topic] };
-        let response = copy.call(Some(place.known_leader()?), &request).await?;
-        let partition = only(only(response.topics)?.partitions)?;
-        check(partition.error_code, None).map(|()| partition.active_producers)
-    };
+    places: &[&Place],
+) -> Results<Vec<ProducerState>> {
+    let mut collector = Collector::new(Step::ReadCopy, places.len());
+    let indexes = by_name(places.iter().copied());
 
-    let mut producers = described.await.map_err(|error| Step::ReadCopy.failed(error))?;
-    producers.retain(|producer| producer.current_txn_start_offset >= 0);
-    Ok(producers)
+    for (node, led) in collector.by_leader(places.iter().copied()) {
+        for led in led.chunks(DESCRIBED_PARTITIONS_MAX) {
+            let partitions = led.iter().map(|at| (places[*at].topic.as_str(), places[*at].index));
+            let topics = by_topic(partitions).into_iter();
+            let topics =
+                topics.map(|(name, partition_indexes)| TopicRequest { name, partition_indexes });
+            let request = DescribeProducersRequest { topics: topics.collect() };
+
+            let response = copy.call(Some(node), &request).await;
+            for topic in
+                collector.unless_failed(led, response).into_iter().flat_map(|all| all.topics)
+            {
+                for mut partition in topic.partitions {
+                    partition
+                        .active_producers
+                        .retain(|producer| producer.current_txn_start_offset >= 0);
+                    if let Some(at) = indexes.get(&(topic.name.clone(), partition.partition_index))
+                    {
+                        collector.set(*at, partition.error_code, partition.active_producers);
+                    }
+                }
+            }
+        }
+    }
+    collector.finish()
 }
 
 /// Deletes the records of the copy before each offset.
@@ -344,11 +371,8 @@ pub(super) async fn delete_records(copy: &Admin, starts: &[(&Place, i64)]) -> Re
         };
 
         let response = copy.change(Some(node), &request).await;
-        let topics = response.map(|response| response.topics).unwrap_or_else(|error| {
-            collector.fail(&led, error);
-            Vec::new()
-        });
-        for topic in topics {
+        for topic in collector.unless_failed(&led, response).into_iter().flat_map(|all| all.topics)
+        {
             for partition in topic.partitions {
                 if let Some(at) = indexes.get(&(topic.name.clone(), partition.partition_index)) {
                     collector.set(*at, partition.error_code, ());

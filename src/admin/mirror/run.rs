@@ -17,6 +17,7 @@ use super::promotion::OpenTransaction;
 use super::rounds::{Purpose, Round, not_yet};
 use super::trouble::{Failed, Step, Stop, Trouble};
 use super::{Clusters, Settings};
+use crate::Admin;
 use crate::cluster::PartitionId;
 use crate::env::erased::Boxed;
 use crate::protocol::error::ErrorCode;
@@ -106,9 +107,17 @@ struct State {
 #[derive(Default)]
 struct Tracked {
     bounds: Option<Bounds>,
-    /// When the last fetch was sent whose response has continued the copy.
-    confirmed_at: Option<Instant>,
+    /// `None` after a stop.
+    confirmed: Option<Confirmed>,
     trouble: Option<Lasting>,
+}
+
+/// The last fetch whose response has continued the copy. Its offsets are of the same log as the copy.
+#[derive(Clone, Copy)]
+struct Confirmed {
+    sent_at: Instant,
+    source_start: i64,
+    source_end: i64,
 }
 
 /// The latest trouble of an unbroken series.
@@ -233,7 +242,11 @@ impl Mirror {
         loop {
             copy.sleep(ROUND_POLL.min(self.settings.round_interval / 2)).await;
             let copies = self.current_places(&round)?;
-            match self.check_reached(&round, &copies, read_at).await {
+            let waits_for = match self.first_unconfirmed(&round, read_at)? {
+                Some(place) => Err(not_yet(format!("{place} is not being copied"))),
+                None => check_stable(copy, &round, &copies).await,
+            };
+            match waits_for {
                 Ok(()) => break,
                 Err(failed) => self.on_job(Job::Rounds, Err(failed)),
             }
@@ -257,27 +270,26 @@ impl Mirror {
         round.layout.links.iter().map(place).collect()
     }
 
-    /// `read_at` is when the ends of the round were known.
-    async fn check_reached(
+    /// A copy may reach the round's end with records that the source has lost. Only a fetch after
+    /// `read_at`, when the ends were known, rules that out. It fails if an end cannot be reached.
+    fn first_unconfirmed<'a>(
         &self,
-        round: &Round,
-        copies: &[Place],
+        round: &'a Round,
         read_at: Instant,
-    ) -> Result<(), Failed> {
-        // A copy may reach the end with records that the source has lost. Only a later fetch rules
-        // that out.
-        for place in copies {
-            let state = self.state();
-            let tracked = state.partitions.get(&(place.topic_id, place.index));
-            if tracked.and_then(|tracked| tracked.confirmed_at).is_none_or(|at| at < read_at) {
-                return Err(not_yet(format!("{place} is not being copied")));
+    ) -> Result<Option<&'a Place>, Failed> {
+        let state = self.state();
+        let mut first = None;
+        for link in &round.layout.links {
+            let confirmed = state.partitions.get(&link.key()).and_then(|tracked| tracked.confirmed);
+            match confirmed.filter(|confirmed| confirmed.sent_at >= read_at) {
+                Some(confirmed) if confirmed.source_end < round.ends[&link.source.id()] => {
+                    return Err(not_yet(format!("the end of {} has moved back", link.source)));
+                }
+                Some(_) => {}
+                None => first = first.or(Some(&link.copy)),
             }
         }
-
-        match round.first_unstable(&self.clusters.copy, &Vec::from_iter(copies)).await? {
-            Some(place) => Err(not_yet(format!("{place} is behind, or has an open transaction"))),
-            None => Ok(()),
-        }
+        Ok(first)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -319,7 +331,20 @@ impl Mirror {
     }
 }
 
+async fn check_stable(copy: &Admin, round: &Round, copies: &[Place]) -> Result<(), Failed> {
+    match round.first_unstable(copy, &Vec::from_iter(copies)).await? {
+        Some(place) => Err(not_yet(format!("{place} is behind, or has an open transaction"))),
+        None => Ok(()),
+    }
+}
+
 impl Tracked {
+    fn on_progress(&mut self) {
+        if !self.has_diverged() {
+            self.trouble = None;
+        }
+    }
+
     fn has_diverged(&self) -> bool {
         let trouble = self.trouble.as_ref().map(|last| &last.trouble);
         matches!(trouble, Some(Trouble::Stopped(Stop::OtherRecords { .. })))
@@ -375,8 +400,15 @@ impl Mirror {
     }
 
     pub(super) fn on_located(&self, key: TopicIdPartition, bounds: Option<Bounds>) {
-        if let Some(tracked) = self.state().partitions.get_mut(&key) {
-            tracked.bounds = bounds.or(tracked.bounds);
+        let mut state = self.state();
+        let (Some(tracked), Some(bounds)) = (state.partitions.get_mut(&key), bounds) else {
+            return;
+        };
+
+        // Another mirror has appended, so the partition is being copied.
+        let before = tracked.bounds.replace(bounds);
+        if before.is_some_and(|before| before.copy_end < bounds.copy_end) {
+            tracked.on_progress();
         }
     }
 
@@ -392,13 +424,15 @@ impl Mirror {
         let Some(tracked) = state.partitions.get_mut(&key) else { return };
         let Some(bounds) = &mut tracked.bounds else { return };
 
-        bounds.source_start = data.log_start_offset;
-        bounds.source_end = data.high_watermark;
-        if data.high_watermark >= bounds.copy_end {
-            tracked.confirmed_at = Some(sent_at);
+        let source_start = data.log_start_offset;
+        let source_end = data.high_watermark;
+        *bounds = Bounds { source_start, source_end, ..*bounds };
+
+        if source_end >= bounds.copy_end {
+            tracked.confirmed = Some(Confirmed { sent_at, source_start, source_end });
         }
-        if is_idle && data.high_watermark == bounds.copy_end && !tracked.has_diverged() {
-            tracked.trouble = None;
+        if is_idle && source_end == bounds.copy_end {
+            tracked.on_progress();
         }
     }
 
@@ -408,9 +442,7 @@ impl Mirror {
 
         let Some(tracked) = state.partitions.get_mut(&key) else { return };
         tracked.bounds.iter_mut().for_each(|bounds| bounds.copy_end = end);
-        if !tracked.has_diverged() {
-            tracked.trouble = None;
-        }
+        tracked.on_progress();
     }
 
     pub(super) fn on_trouble(&self, key: TopicIdPartition, trouble: Trouble) {
@@ -420,7 +452,7 @@ impl Mirror {
 
         if let Some(tracked) = state.partitions.get_mut(&key).filter(|known| !known.has_diverged())
         {
-            tracked.confirmed_at = None;
+            tracked.confirmed.take_if(|_| matches!(trouble, Trouble::Stopped(_)));
             tracked.trouble = Some(Lasting::after(tracked.trouble.take(), trouble, now));
         }
     }

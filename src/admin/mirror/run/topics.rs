@@ -237,10 +237,10 @@ fn due_starts(mirror: &Mirror) -> Vec<(Place, i64)> {
     let mut due = Vec::new();
     for link in state.layout.iter().flat_map(|layout| &layout.links) {
         let tracked = &state.partitions[&link.key()];
-        if let Some(bounds) = tracked.bounds.filter(|_| tracked.confirmed_at.is_some())
-            && (bounds.copy_start + 1..=bounds.copy_end).contains(&bounds.source_start)
+        if let Some((bounds, confirmed)) = tracked.bounds.zip(tracked.confirmed)
+            && (bounds.copy_start + 1..=bounds.copy_end).contains(&confirmed.source_start)
         {
-            due.push((link.copy.clone(), bounds.source_start));
+            due.push((link.copy.clone(), confirmed.source_start));
         }
     }
     due
