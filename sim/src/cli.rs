@@ -147,4 +147,14 @@ mod tests {
     fn the_command_line_is_sound() {
         super::Cli::command().debug_assert();
     }
+
+    #[test]
+    fn a_planted_bug_is_turned_on_by_its_number_and_not_by_its_name() {
+        for numbers in ["", "0", "60009,60010"] {
+            assert_eq!(super::check_planted_bugs(numbers), Ok(()));
+        }
+        for other in ["ack-after-local-append", "60009, 60010", "600009"] {
+            assert!(super::check_planted_bugs(other).is_err(), "{other}");
+        }
+    }
 }
