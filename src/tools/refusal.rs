@@ -26,10 +26,14 @@ pub const INCONCLUSIVE: u8 = 11;
 pub fn refused(what: &str, code: ErrorCode, why: Option<&Text>) -> Failure {
     let mut line = format!("{what}: {code}");
     let why = why.map(|why| why.trim().trim_end_matches('.'));
-    if let Some(why) = why.filter(|why| !why.is_empty() && *why != code.name()) {
+    let why = why.filter(|why| !why.is_empty() && *why != code.name());
+    if let Some(why) = why {
         line.push_str(&format!(": {why}"));
     }
-    if let Some(advice) = advice(code) {
+
+    // Ottla gives this code a message only if its cause is not the ISR, as in a mirror.
+    let is_explained = code == ErrorCode::NotEnoughReplicas && why.is_some();
+    if let Some(advice) = advice(code).filter(|_| !is_explained) {
         line.push_str(&format!(". {advice}"));
     }
     Failure::Request { code: exit_code(code), line }
@@ -221,6 +225,15 @@ mod tests {
         assert_eq!(failure.code(), 4);
         let bare = refused("no", ErrorCode::InvalidConfig, Some(&Text::default()));
         assert_eq!(bare.to_string(), "no: INVALID_CONFIG (40)");
+    }
+
+    #[test]
+    fn a_mirror_that_refuses_records_is_not_blamed_on_its_isr() {
+        let line = |why: Option<Text>| {
+            refused("no", ErrorCode::NotEnoughReplicas, why.as_ref()).to_string()
+        };
+        assert!(line(None).contains("ISR"));
+        assert!(!line(Some("the topic is a mirror".into())).contains("ISR"));
     }
 
     #[test]

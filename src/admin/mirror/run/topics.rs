@@ -110,7 +110,9 @@ impl<'a> TopicWatch<'a> {
             ));
         }
         for topic in &layout.skipped {
-            warnings.insert(format!("{topic} is not copied: it exists here, and is no mirror"));
+            warnings.insert(format!(
+                "{topic} is not copied: it exists here, and is no mirror, or has been promoted"
+            ));
         }
         warnings
     }
