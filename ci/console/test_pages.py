@@ -334,6 +334,13 @@ def test_the_first_minutes_by_keyboard_alone(page, keep):
     expect(page).to_have_url(re.compile("name=greetings$"))
 
 
+def test_a_mirror_is_marked(page, shop):
+    ottla(shop, "topic", "create", "copied", "-c", "mirror.source=old-cluster/AAAAAAAAAAAAAAAAAAAAAg")
+    visit(page, shop.nodes[1], "topic?name=copied")
+    expect(page.locator(".facts")).to_contain_text("Mirror of clusterold-cluster Read-only")
+    ottla(shop, "topic", "delete", "copied", "--yes")
+
+
 def test_a_topic_is_configured_tailed_and_deleted_and_records_stay_text(page, shop):
     visit(page, shop.nodes[1], "topics")
     press(page, "New topic")

@@ -26,6 +26,7 @@ from commands import flags, get, http_url, ottla
 from confluent_kafka import Consumer
 from full_coordinators import SMALL_COORDINATORS, fill_with_transactional_ids
 from metrics_page import TlsNode
+from mirrors import Mirror
 from prometheus_server import MONITORING, Prometheus
 from sick_disks import SYNCS, injected, journal_of
 
@@ -331,6 +332,29 @@ def test_one_broker_lacks_the_option_for_the_backup(three, watch, tmp_path):
     configure(three.nodes[3], {"backup.enable": "true"})
     three.start()
     alerts.are_silent("BackupMisconfigured")
+
+
+def test_a_mirror_loses_its_source(keep, node, tmp_path):
+    source = keep(brokers.Ottla(tmp_path / "source", options())).start()
+    ottla(source, "produce", "orders", stdin="a\n")
+    metrics = f"127.0.0.1:{brokers.free_port()}"
+    # The limit of the other tests is shorter than the time between two rounds.
+    rules = tmp_path / "rules.yml"
+    rules.write_text(re.sub(r"for: \d+m", "for: 2s", RULES.replace("round_age_seconds > 300", "round_age_seconds > 15")))
+    targets = [{"targets": [str(http_url(node.start())).removeprefix("http://")]}, {"targets": [metrics], "labels": {"job": "ottla-mirror"}}]
+
+    with contextlib.ExitStack() as stack:
+        mirror = Mirror(tmp_path, source.address, node.address).start("orders", "--metrics", metrics)
+        stack.callback(mirror.discard)
+        alerts = Alerts(tmp_path, [node], rules, {"static_configs": targets})
+        stack.callback(alerts.stop)
+        alerts.wait_for('ottla_mirror_lag_offsets{topic="orders"}', 0)
+        alerts.are_silent("MirrorStalled")
+
+        source.kill()
+        alerts.fire("MirrorStalled")
+        source.start()
+        alerts.are_silent("MirrorStalled")
 
 
 def test_a_certificate_is_about_to_expire(keep, watch, tmp_path):
