@@ -53,7 +53,7 @@ const LAYERS: &[(&str, Layers)] = &[
             &["broker", "harness", "nemesis"],
             &["traffic", "error_lines"],
             &["proxy"],
-            &["calm", "expiry", "idle", "lasting", "restore"],
+            &["calm", "expiry", "idle", "lasting", "mirror", "restore"],
             &["drills", "file_sweep"],
             &["run"],
         ],

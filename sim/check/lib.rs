@@ -8,8 +8,8 @@
 //! Start at `state`, which watches from inside and compares every probe with the disk. `history`
 //! judges from outside, by what clients were told, so it can judge any broker. `objects` reads the
 //! store without the broker's code, and `damage` has what must hold after a loss. `last_copy` watches
-//! each removal of records, under any faults. `progress` judges the calm stretch after them. Each of
-//! the other files checks one rule.
+//! each removal of records, under any faults. `progress` judges the calm stretch after them. `mirror`
+//! compares the logs of two clusters. Each of the other files checks one rule.
 
 #![cfg(madsim)]
 
@@ -29,6 +29,7 @@ pub mod history;
 pub mod last_copy;
 pub mod latency;
 pub mod messages;
+pub mod mirror;
 pub mod objects;
 pub mod progress;
 pub mod small_files;

@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use ottla::env::probe::Event;
 use ottla::metadata::image::MetadataImage;
+use ottla::protocol::mirror::is_mirrored_id;
 use ottla::types::cold::ColdCollect;
 use ottla::types::{Offset, TopicId, TopicIdPartition};
 
@@ -488,8 +489,10 @@ impl State {
             Event::Appended { base, end, epoch, .. } => {
                 let appended =
                     disk.with_volume(|v| replica.on_appended(v, *base, *end, *epoch).cloned())?;
-                match replica.is_internal() {
+                let is_mirrored = appended.sent.is_some_and(|sent| is_mirrored_id(sent.producer));
+                match replica.is_internal() || is_mirrored {
                     // Coordinators write offsets in the name of a producer, and do not number them.
+                    // The source of a mirror may have deleted some of a producer's batches.
                     true => sequences.apply(&appended),
                     false => sequences.on_appended(log, &appended)?,
                 }

@@ -27,6 +27,7 @@ mod faults;
 pub mod interruptions;
 mod lasting;
 mod limits;
+mod mirror;
 mod no_budget;
 mod options;
 mod overtaken_reads;
@@ -130,6 +131,9 @@ impl Plan {
     /// Of so many nodes, if that is given, and with at least these features.
     pub fn draw_with(seed: u64, lasts_ms: u64, nodes: Option<usize>, with: &[Feature]) -> Plan {
         let is_free = nodes.is_none() && with.is_empty();
+        if is_free && Plan::has_two_clusters(seed, lasts_ms) {
+            return Plan::draw_two_clusters(seed);
+        }
         if is_free && Plan::is_tiny_world(seed, lasts_ms) {
             return Plan::draw_short_without_budget(seed)
                 .unwrap_or_else(|| Plan::draw_tiny_world(seed));
@@ -320,6 +324,7 @@ impl Plan {
             monitor: None,
             schemas: None,
             lifetimes: None,
+            mirror: None,
             audits: 0,
             operations: vec![],
             has_proxy: false,

@@ -16,7 +16,10 @@
 //!
 //! # What a seed draws
 //!
-//! Of 100 seeds, 88 draw a tiny world (`plan/draw/tiny.rs`): one subsystem on one node or three, a
+//! One seed in 29 draws two clusters with a mirror between them (`plan/draw/mirror.rs`). A batch
+//! with `--nodes`, `--with` or a `--time` outside of 10 to 60 has none.
+//!
+//! Of 100 other seeds, 88 draw a tiny world (`plan/draw/tiny.rs`): one subsystem on one node or three, a
 //! few clients that hurry, and five seconds of faults. A batch with `--nodes`, `--with` or a `--time`
 //! outside of 5 to 60 has none.
 //!
@@ -130,6 +133,7 @@ pub mod features;
 pub mod library;
 pub mod lifetimes;
 pub mod logins;
+pub mod mirror;
 pub mod monitor;
 pub mod operations;
 pub mod queue;
@@ -229,6 +233,9 @@ pub struct Plan {
     pub schemas: Option<schemas::SchemasPlan>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lifetimes: Option<lifetimes::LifetimesPlan>,
+    /// The nodes are two clusters, and a mirror copies the topics from one to the other.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<mirror::MirrorPlan>,
     /// About so many times during the faults, each coordinator is compared with its log.
     #[serde(default)]
     pub audits: u64,
@@ -425,6 +432,7 @@ impl Plan {
         plan.check_topics()?;
         plan.check_budget()?;
         plan.check_lateness()?;
+        plan.check_mirror()?;
         Ok(plan)
     }
 

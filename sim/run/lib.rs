@@ -10,7 +10,8 @@
 //! `operator` restarts it. `nemesis`, `lasting` and `proxy` bring the faults. `harness` and
 //! `traffic` connect clients and connections to the checkers, and `error_lines` judges the nodes'
 //! log. `leaks`, `idle`, `drills` and `restore` are the last phases, in a cluster that has healed.
-//! `file_sweep` needs no plan: it damages each kind of file in a fixed cluster.
+//! `file_sweep` needs no plan: it damages each kind of file in a fixed cluster. A plan with two
+//! clusters has other phases, which `mirror` describes.
 //!
 //! For the time of the plan, faults strike while the clients work. The rest of a run goes in this
 //! order:
@@ -87,6 +88,7 @@ mod harness;
 mod idle;
 mod lasting;
 mod leaks;
+mod mirror;
 mod nemesis;
 mod operator;
 mod proxy;

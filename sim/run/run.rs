@@ -21,6 +21,7 @@ use crate::budget::Budget;
 use crate::check::damage;
 use crate::check::history::{self, Conditions, Summary};
 use crate::check::last_copy::LastCopyChecker;
+use crate::check::mirror::MirrorChecker;
 use crate::check::state::StateChecker;
 use crate::coverage;
 use crate::deadline::Deadline;
@@ -55,6 +56,7 @@ mod history_watch;
 mod hooks;
 mod last_resort;
 mod no_budget;
+mod two_clusters;
 
 /// Once healed, everything that was begun must end within this.
 const SETTLE_MAX: Duration = Duration::from_secs(90);
@@ -138,6 +140,7 @@ struct RunState {
     nemesis: Arc<Mutex<Option<Nemesis>>>,
     checker: Arc<Mutex<Option<Arc<StateChecker>>>>,
     last_copy: Arc<OnceLock<Arc<LastCopyChecker>>>,
+    mirror: Arc<OnceLock<Arc<MirrorChecker>>>,
     drills: Arc<Mutex<Tally>>,
     panic: Arc<Mutex<String>>,
 }
@@ -209,6 +212,7 @@ fn run_on_this_thread(plan: Plan, kept_max: usize, until: Option<Duration>) -> R
     coverage.extend(nemesis.iter().flat_map(Nemesis::refusals));
     coverage.extend(checker.iter().flat_map(|checker| checker.reached()));
     coverage.extend(remains.last_copy.get().into_iter().flat_map(|checker| checker.coverage()));
+    coverage.extend(remains.mirror.get().into_iter().flat_map(|checker| checker.coverage()));
     if !plan.faults.is_empty() {
         coverage.extend(bounds::coverage(&world.branches()));
     }
@@ -249,6 +253,9 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     world.network.with_links(|links| links.set_usual(plan.link.clone()));
     if let Some(watch) = &plan.watch {
         world.network.watch_fields(Fields::new(watch));
+    }
+    if plan.mirror.is_some() {
+        return two_clusters::run(&world, &plan, &remains).await;
     }
 
     let observers = Observers::install(&world, &plan);

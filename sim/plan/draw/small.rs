@@ -39,7 +39,7 @@ const FEATURES: [Option<Feature>; 12] = [
 const BACKUP_WITH_TRANSACTIONS: f64 = 0.6;
 
 /// With these a failover takes about a second.
-const TIMEOUTS: [(&str, &str); 6] = [
+pub(super) const TIMEOUTS: [(&str, &str); 6] = [
     ("broker.session.timeout.ms", "900"),
     ("broker.heartbeat.interval.ms", "300"),
     ("replica.lag.time.max.ms", "1500"),

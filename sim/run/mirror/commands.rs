@@ -1,0 +1,99 @@
+//! The processes of `ottla mirror run`, `promote` and `failover`, without their command line.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ottla::admin::Admin;
+use ottla::admin::mirror::promotion::{OpenTransaction, Promotion, Selection};
+use ottla::admin::mirror::run::{Event, Mirror, Progress};
+use ottla::admin::mirror::trouble::Failed;
+use ottla::admin::mirror::{Clusters, Patterns, Settings};
+use ottla::env::erased::DynEnv;
+
+use super::Scene;
+use crate::invariants::{Invariant, Violation};
+use crate::plan::mirror::{Command, Cutover, Side};
+
+const ROUND_INTERVAL: Duration = Duration::from_millis(600);
+const IDLE_TIME: Duration = Duration::from_secs(1);
+const REPEAT_AFTER: Duration = Duration::from_millis(300);
+
+pub(super) async fn run_mirror(scene: Arc<Scene>, env: DynEnv, host: usize) {
+    let told = scene.clone();
+    let on_event = move |event: Event| {
+        told.world.record(&told.world.name(host), format!("{event:?}"));
+        if let Event::LossAccepted { partition, offsets, aborted } = event {
+            aborted.iter().for_each(|transaction| told.checker.on_listed_abort(transaction));
+            told.checker.on_listed_loss(partition, offsets);
+        }
+    };
+    let mirror = Arc::new(Mirror::new(scene.clusters(&env), scene.settings(), Box::new(on_event)));
+    scene.mirrors.lock().unwrap().insert(host, Arc::downgrade(&mirror));
+
+    let Err(failed) = mirror.run().await;
+    let evidence = format!("{} gives up: {failed}", scene.world.name(host));
+    Violation::new(Invariant::MirrorCatchesUp, evidence).raise();
+}
+
+pub(super) async fn operate(scene: Arc<Scene>, env: DynEnv) {
+    let Some(Cutover { at_ms, command }) = scene.planned.cutover else { return };
+    scene.sleep_until(at_ms).await;
+    while scene.cut_over(&env, command).await.is_err() {
+        scene.world.sleep(REPEAT_AFTER).await;
+    }
+}
+
+impl Scene {
+    pub(super) fn clusters(&self, env: &DynEnv) -> Clusters {
+        let copy = Admin::new(&self.client(env, Side::Copy, &[]));
+        Clusters::new(&self.client(env, Side::Source, &[]), copy)
+    }
+
+    pub(super) fn settings(&self) -> Settings {
+        Settings {
+            topics: Patterns(self.plan.topics.iter().map(|topic| topic.name.clone()).collect()),
+            groups: Patterns::all(),
+            bytes_per_second_max: self.planned.bytes_per_second,
+            accepts_loss: self.planned.accepts_loss,
+            fetch_bytes_max: self.planned.bytes_max,
+            round_interval: ROUND_INTERVAL,
+            idle_time: IDLE_TIME,
+        }
+    }
+
+    /// Of the mirrors that run.
+    pub(super) fn progress(&self) -> Vec<Progress> {
+        let mirrors = self.mirrors.lock().unwrap();
+        mirrors.values().filter_map(|mirror| Some(mirror.upgrade()?.progress())).collect()
+    }
+
+    /// Runs the command once, for all topics.
+    pub(super) async fn cut_over(&self, env: &DynEnv, command: Command) -> Result<(), Failed> {
+        self.world.record("operator", format!("{command:?} begins"));
+        let is_whole = self.execute(env, command).await;
+        self.world.record("operator", format!("{command:?} ends: {is_whole:?}"));
+
+        self.checker.on_cut_over(is_whole?);
+        self.plan.mirror_hosts().for_each(|host| self.world.resume(host));
+        Ok(())
+    }
+
+    /// Returns whether the command says that the copy has all records of the source.
+    async fn execute(&self, env: &DynEnv, command: Command) -> Result<bool, Failed> {
+        let mut settings = self.settings();
+        let on_abort = |transaction: &OpenTransaction| self.checker.on_listed_abort(transaction);
+
+        if command == Command::Failover {
+            // A copy gets its note before its first batch. Without one it is no former mirror.
+            settings.topics.0.retain(|topic| !self.checker.was_promoted_empty(topic));
+            let copy = Admin::new(&self.client(env, Side::Copy, &[]));
+            Selection::read(&copy, &settings.topics).await?.fail_over(&copy, &on_abort).await?;
+            return Ok(false);
+        }
+
+        let clusters = self.clusters(env);
+        let promotion = Promotion::prepare(&clusters, &settings).await?;
+        self.checker.on_promoting();
+        Ok(promotion.execute(&clusters, &on_abort).await?.is_empty())
+    }
+}
