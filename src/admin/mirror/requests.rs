@@ -14,7 +14,6 @@ use crate::client::CallError;
 use crate::client::offsets::Isolation;
 use crate::cluster::by_topic;
 use crate::env::erased::Boxed;
-use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
@@ -31,7 +30,7 @@ use crate::protocol::messages::list_offsets_request::{
 use crate::protocol::mirror::{
     AppendCall, AppendReply, NO_MIRROR, OTHER_SOURCE, PARTITIONS_MAX, PartitionAppend,
 };
-use crate::protocol::wire::{Records, Text};
+use crate::protocol::wire::{Records, Request, Text};
 use crate::types::TopicId;
 use crate::{Admin, Error, check, join_all};
 
@@ -72,42 +71,38 @@ pub(super) struct Append {
 /// The results of a request, of which some are still missing.
 struct Collector<T> {
     step: Step,
+    /// The index of each partition among those of the request, by its name.
+    indexes: BTreeMap<(Text, i32), usize>,
+    /// The indexes of the partitions of each leader. Those without one have failed.
+    leaders: BTreeMap<i32, Vec<usize>>,
     results: Vec<Option<Result<T, Failed>>>,
 }
 
 impl<T> Collector<T> {
-    fn new(step: Step, count: usize) -> Collector<T> {
-        Collector { step, results: (0..count).map(|_| None).collect() }
-    }
-
-    /// The indexes of the partitions of each leader. Those without one have failed.
-    fn by_leader<'a>(
-        &mut self,
-        places: impl Iterator<Item = &'a Place>,
-    ) -> BTreeMap<i32, Vec<usize>> {
+    fn new<'a>(step: Step, places: impl Iterator<Item = &'a Place>) -> Collector<T> {
+        let mut indexes = BTreeMap::new();
         let mut leaders = BTreeMap::<i32, Vec<usize>>::new();
+        let mut results = Vec::new();
         for (at, place) in places.enumerate() {
-            match place.leader {
-                Some(leader) => leaders.entry(leader).or_default().push(at),
-                None => self.fail(&[at], Error::refused(ErrorCode::LeaderNotAvailable)),
-            }
+            indexes.insert((place.topic.clone(), place.index), at);
+            let led =
+                place.known_leader().map(|leader| leaders.entry(leader).or_default().push(at));
+            results.push(led.err().map(|error| Err(step.failed(error))));
         }
-        leaders
+        Collector { step, indexes, leaders, results }
     }
 
-    fn set(&mut self, at: usize, error_code: i16, value: T) {
-        let result = check(error_code, None).map(|()| value);
-        self.results[at] = Some(result.map_err(|error| self.step.failed(error)));
+    /// Ignores a partition that was not requested.
+    fn add(&mut self, topic: &Text, index: i32, error_code: i16, value: T) {
+        if let Some(at) = self.indexes.get(&(topic.clone(), index)) {
+            let result = check(error_code, None).map(|()| value);
+            self.results[*at] = Some(result.map_err(|error| self.step.failed(error)));
+        }
     }
 
     fn fail(&mut self, indexes: &[usize], error: Error) {
         let failed = self.step.failed(error);
         indexes.iter().for_each(|at| self.results[*at] = Some(Err(failed.clone())));
-    }
-
-    /// Without a response, the partitions at `indexes` have failed.
-    fn unless_failed<R>(&mut self, indexes: &[usize], response: Result<R, Error>) -> Option<R> {
-        response.map_err(|error| self.fail(indexes, error)).ok()
     }
 
     fn finish(self) -> Results<T> {
@@ -116,15 +111,34 @@ impl<T> Collector<T> {
     }
 }
 
-/// The index of each partition among `places`, by its name.
-fn by_name<'a>(places: impl Iterator<Item = &'a Place>) -> BTreeMap<(Text, i32), usize> {
-    places.enumerate().map(|(at, place)| ((place.topic.clone(), place.index), at)).collect()
-}
-
 /// All values, or the first failure with the name of its partition.
 pub(super) fn all_of<T>(places: &[&Place], results: Results<T>) -> Result<Vec<T>, Failed> {
     let named = results.into_iter().zip(places);
     named.map(|(result, place)| result.map_err(|failed| failed.of(place))).collect()
+}
+
+/// Sends each leader one request that names its partitions, side by side. `item` makes what the
+/// request has for the partition at an index of `places`.
+async fn call_leaders<R: Request, Item, T>(
+    (admin, step): (&Admin, Step),
+    places: &[&Place],
+    item: impl Fn(usize) -> Item,
+    request: impl Fn(Vec<(Text, Vec<Item>)>) -> R,
+    read: impl Fn(R::Response, &mut Collector<T>),
+) -> Results<T> {
+    let mut collector = Collector::new(step, places.iter().copied());
+    let leaders = std::mem::take(&mut collector.leaders);
+    let topics =
+        |led: &[usize]| by_topic(led.iter().map(|at| (places[*at].topic.as_str(), item(*at))));
+    let requests = Vec::from_iter(leaders.iter().map(|(node, led)| (*node, request(topics(led)))));
+
+    for (node, response) in admin.call_each(requests).await {
+        match response {
+            Ok(response) => read(response, &mut collector),
+            Err(error) => collector.fail(&leaders[&node], error),
+        }
+    }
+    collector.finish()
 }
 
 /// `timestamp` is one of ListOffsets.
@@ -135,45 +149,29 @@ pub(super) async fn offsets(
     timestamp: i64,
     isolation: Isolation,
 ) -> Results<i64> {
-    let mut collector = Collector::new(step, places.len());
-    let leaders = collector.by_leader(places.iter().copied());
-
-    let request = |indexes: &[usize]| {
-        let partitions = indexes.iter().map(|at| places[*at]).map(|place| {
-            let partition = ListOffsetsPartition {
-                partition_index: place.index,
-                current_leader_epoch: place.leader_epoch,
-                timestamp,
-            };
-            (place.topic.as_str(), partition)
-        });
-        let topics = by_topic(partitions).into_iter();
-        ListOffsetsRequest {
-            replica_id: -1,
-            isolation_level: (isolation == Isolation::ReadCommitted).into(),
-            topics: topics
-                .map(|(name, partitions)| ListOffsetsTopic { name, partitions })
-                .collect(),
-            ..ListOffsetsRequest::default()
-        }
+    let partition = |at: usize| ListOffsetsPartition {
+        partition_index: places[at].index,
+        current_leader_epoch: places[at].leader_epoch,
+        timestamp,
     };
-    let requests = Vec::from_iter(leaders.iter().map(|(node, led)| (*node, request(led))));
-
-    let indexes = by_name(places.iter().copied());
-    for (node, response) in admin.call_each(requests).await {
-        for topic in collector
-            .unless_failed(&leaders[&node], response)
+    let request = |topics: Vec<_>| ListOffsetsRequest {
+        replica_id: -1,
+        isolation_level: (isolation == Isolation::ReadCommitted).into(),
+        topics: topics
             .into_iter()
-            .flat_map(|all| all.topics)
-        {
-            for partition in topic.partitions {
-                if let Some(at) = indexes.get(&(topic.name.clone(), partition.partition_index)) {
-                    collector.set(*at, partition.error_code, partition.offset);
-                }
+            .map(|(name, partitions)| ListOffsetsTopic { name, partitions })
+            .collect(),
+        ..ListOffsetsRequest::default()
+    };
+
+    let listed = call_leaders((admin, step), places, partition, request, |response, collector| {
+        for topic in response.topics {
+            for found in topic.partitions {
+                collector.add(&topic.name, found.partition_index, found.error_code, found.offset);
             }
         }
-    }
-    collector.finish()
+    });
+    listed.await
 }
 
 impl Fetch {
@@ -190,18 +188,15 @@ impl Fetch {
         pause_for_quota(admin, response.throttle_time_ms).await;
 
         let places = || wanted.iter().map(|wanted| wanted.place);
-        let indexes = by_name(places());
         let names: BTreeMap<TopicId, &Text> =
             places().map(|place| (place.topic_id, &place.topic)).collect();
 
-        let mut collector = Collector::new(self.step, wanted.len());
+        let mut collector = Collector::new(self.step, places());
         for topic in response.responses {
             // A response has the ids of its topics or their names, by its version.
             let name = names.get(&topic.topic_id).copied().unwrap_or(&topic.topic);
             for partition in topic.partitions {
-                if let Some(at) = indexes.get(&(name.clone(), partition.partition_index)) {
-                    collector.set(*at, partition.error_code, partition);
-                }
+                collector.add(name, partition.partition_index, partition.error_code, partition);
             }
         }
         Ok(collector.finish())
@@ -250,8 +245,8 @@ async fn pause_for_quota(admin: &Admin, throttle_time_ms: i32) {
 
 /// Sends the mirror's own call to all leaders, side by side.
 pub(super) async fn append(copy: &Admin, appends: &[Append]) -> Results<()> {
-    let mut collector = Collector::new(Step::Append, appends.len());
-    let leaders = collector.by_leader(appends.iter().map(|append| &append.place));
+    let mut collector = Collector::new(Step::Append, appends.iter().map(|append| &append.place));
+    let leaders = std::mem::take(&mut collector.leaders);
 
     let mut calls = Vec::new();
     let mut replies: Vec<Boxed<'_, _>> = Vec::new();
@@ -265,7 +260,9 @@ pub(super) async fn append(copy: &Admin, appends: &[Append]) -> Results<()> {
     for (indexes, reply) in calls.into_iter().zip(join_all(replies).await) {
         match reply {
             Ok(codes) => {
-                indexes.iter().zip(codes).for_each(|(at, code)| collector.set(*at, code, ()))
+                for (place, code) in indexes.iter().map(|at| &appends[*at].place).zip(codes) {
+                    collector.add(&place.topic, place.index, code, ());
+                }
             }
             Err(error) => collector.fail(indexes, error),
         }
@@ -322,63 +319,55 @@ pub(super) async fn open_transactions(
     copy: &Admin,
     places: &[&Place],
 ) -> Results<Vec<ProducerState>> {
-    let mut collector = Collector::new(Step::ReadCopy, places.len());
-    let indexes = by_name(places.iter().copied());
+    let request = |topics: Vec<_>| {
+        let topic = |(name, partition_indexes)| TopicRequest { name, partition_indexes };
+        DescribeProducersRequest { topics: topics.into_iter().map(topic).collect() }
+    };
 
-    for (node, led) in collector.by_leader(places.iter().copied()) {
-        for led in led.chunks(DESCRIBED_PARTITIONS_MAX) {
-            let partitions = led.iter().map(|at| (places[*at].topic.as_str(), places[*at].index));
-            let topics = by_topic(partitions).into_iter();
-            let topics =
-                topics.map(|(name, partition_indexes)| TopicRequest { name, partition_indexes });
-            let request = DescribeProducersRequest { topics: topics.collect() };
-
-            let response = copy.call(Some(node), &request).await;
-            for topic in
-                collector.unless_failed(led, response).into_iter().flat_map(|all| all.topics)
-            {
-                for mut partition in topic.partitions {
-                    partition
-                        .active_producers
-                        .retain(|producer| producer.current_txn_start_offset >= 0);
-                    if let Some(at) = indexes.get(&(topic.name.clone(), partition.partition_index))
-                    {
-                        collector.set(*at, partition.error_code, partition.active_producers);
+    let mut results = Vec::new();
+    for places in places.chunks(DESCRIBED_PARTITIONS_MAX) {
+        let index = |at: usize| places[at].index;
+        let described =
+            call_leaders((copy, Step::ReadCopy), places, index, request, |response, collector| {
+                for topic in response.topics {
+                    for found in topic.partitions {
+                        let mut open = found.active_producers;
+                        open.retain(|producer| producer.current_txn_start_offset >= 0);
+                        collector.add(&topic.name, found.partition_index, found.error_code, open);
                     }
                 }
-            }
-        }
+            });
+        results.extend(described.await);
     }
-    collector.finish()
+    results
 }
 
-/// Deletes the records of the copy before each offset.
-pub(super) async fn delete_records(copy: &Admin, starts: &[(&Place, i64)]) -> Results<()> {
-    let places = || starts.iter().map(|(place, _)| *place);
-    let mut collector = Collector::new(Step::DeleteRecords, starts.len());
-    let indexes = by_name(places());
+/// Deletes the records of the copy before the offset that each partition has in `starts`.
+pub(super) async fn delete_records(copy: &Admin, places: &[&Place], starts: &[i64]) -> Results<()> {
+    let partition = |at: usize| DeleteRecordsPartition {
+        partition_index: places[at].index,
+        offset: starts[at],
+    };
+    let request = |topics: Vec<_>| DeleteRecordsRequest {
+        topics: topics
+            .into_iter()
+            .map(|(name, partitions)| DeleteRecordsTopic { name, partitions })
+            .collect(),
+        timeout_ms: copy.timeout_ms() / 2,
+    };
 
-    for (node, led) in collector.by_leader(places()) {
-        let partitions = led.iter().map(|at| starts[*at]).map(|(place, offset)| {
-            (place.topic.as_str(), DeleteRecordsPartition { partition_index: place.index, offset })
-        });
-        let topics = by_topic(partitions).into_iter();
-        let request = DeleteRecordsRequest {
-            topics: topics
-                .map(|(name, partitions)| DeleteRecordsTopic { name, partitions })
-                .collect(),
-            timeout_ms: copy.timeout_ms() / 2,
-        };
-
-        let response = copy.change(Some(node), &request).await;
-        for topic in collector.unless_failed(&led, response).into_iter().flat_map(|all| all.topics)
-        {
-            for partition in topic.partitions {
-                if let Some(at) = indexes.get(&(topic.name.clone(), partition.partition_index)) {
-                    collector.set(*at, partition.error_code, ());
+    let deleted = call_leaders(
+        (copy, Step::DeleteRecords),
+        places,
+        partition,
+        request,
+        |response, collector| {
+            for topic in response.topics {
+                for done in topic.partitions {
+                    collector.add(&topic.name, done.partition_index, done.error_code, ());
                 }
             }
-        }
-    }
-    collector.finish()
+        },
+    );
+    deleted.await
 }

@@ -212,10 +212,11 @@ async fn delete_to_starts(mirror: &Mirror) -> Result<(), Failed> {
     let are_mirrors = requests::are_mirrors(copy, &places).await;
     let confirmed =
         due.iter().zip(are_mirrors).filter(|(_, is_mirror)| matches!(is_mirror, Ok(true)));
-    let starts = Vec::from_iter(confirmed.map(|((place, start), _)| (place, *start)));
+    let (places, starts): (Vec<&Place>, Vec<i64>) =
+        confirmed.map(|((place, start), _)| (place, *start)).unzip();
 
-    let mut results = requests::delete_records(copy, &starts).await;
-    for ((place, start), result) in starts.iter().zip(&mut results) {
+    let mut results = requests::delete_records(copy, &places, &starts).await;
+    for ((place, start), result) in places.iter().zip(&starts).zip(&mut results) {
         // A topic that is only compacted has a start that cannot move.
         if result.as_ref().is_err_and(|failed| failed.error.is(ErrorCode::PolicyViolation)) {
             *result = Ok(());
@@ -227,8 +228,6 @@ async fn delete_to_starts(mirror: &Mirror) -> Result<(), Failed> {
             bounds.copy_start = *start;
         }
     }
-
-    let places = Vec::from_iter(starts.iter().map(|(place, _)| *place));
     all_of(&places, results).map(drop)
 }
 
