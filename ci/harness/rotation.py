@@ -14,6 +14,7 @@ from brokers import ROOT
 SHARES = {
     "clients": 14,
     "console": 2,
+    "mirror": 4,
     "operations": 11,
     "programs": 22,
     "queues": 3,
@@ -37,6 +38,7 @@ CRATES = {
     "console": {"admin", "server"},
     "differential": {"broker", "config", "controller", "coordinator", "protocol"},
     "engines": {"broker", "coordinator"},
+    "mirror": {"admin", "broker", "client", "storage", "tools"},
     "operations": {"admin", "base", "broker", "cli", "client", "config", "controller", "os", "server", "storage", "tools"},
     "platforms": {ROOT_CRATE, "cli", "os"},
     "programs": {ROOT_CRATE, "chaos"},
