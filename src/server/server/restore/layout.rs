@@ -7,6 +7,7 @@ use serde::Serialize;
 use siphasher::sip128::SipHasher;
 
 use crate::config::broker::BrokerConfig;
+use crate::config::mirror;
 use crate::config::store::{
     CLUSTER_FACTS, RESTORE_ID, RESTORE_PRODUCER_ID_MIN, RESTORE_SOURCES, RETENTION_PAUSED,
     STORE_ID, TIERED,
@@ -117,11 +118,10 @@ impl RestoreLayout {
                 && !Topic::is_internal(&name);
             layout.tiered.extend(is_tiered.then_some(topic.id));
             let change = (is_tiered || store.is_none()).then_some((TIERED, is_tiered));
-            layout.configure(
-                ConfigResource::topic(&name),
-                old.stored_config(&ConfigResource::topic(&topic.name)),
-                change,
-            );
+            // A single topic gets markers for its open transactions, at offsets of a mirror's source.
+            let mut overrides = old.stored_config(&ConfigResource::topic(&topic.name)).clone();
+            overrides.retain(|option, _| only.is_none() || **option != *mirror::SOURCE);
+            layout.configure(ConfigResource::topic(&name), &overrides, change);
             let mut new = Topic { id: topic.id, name, partitions: Default::default() };
             for (&index, partition) in topic.partitions.iter() {
                 new.set_partition(
