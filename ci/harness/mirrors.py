@@ -83,6 +83,10 @@ class Mirror:
             assert time.monotonic() < deadline, f"it does not happen: {what}\n{self.printed()[-3000:]}"
             time.sleep(0.1)
 
+    def wait_for_round(self, topic: str) -> None:
+        """`status` fails until a topic has had one."""
+        self.wait_until(f"a round of {topic}", lambda: self.ask("status", topic, code=None).returncode == 0)
+
     def wait_for_line(self, text: str) -> str:
         """Returns the first line of `run` that has the text."""
         self.wait_until(f"the line '{text}'", lambda: text in self.printed().rpartition("\n")[0])

@@ -115,7 +115,8 @@ def test_a_failover_needs_no_source(keep, tmp_path, copy, new_mirror):
     topics.write(source, topic, range(10))
     topics.commit(source, topic, topic, 6)
     mirror = new_mirror(source.address, copy.address).start(topic)
-    mirror.wait_until("the offset", lambda: topics.commits(copy, topic, topic) == [(6, "")])
+    mirror.wait_for_round(topic)
+    assert topics.commits(copy, topic, topic) == [(6, "")]
 
     source.kill()
     [status] = rows(copy, "mirror", "status", topic)
@@ -162,6 +163,7 @@ def test_each_command_can_be_interrupted_and_repeated_and_none_writes_to_the_sou
     finish(command, None)
 
     assert [row["lag"] for row in mirror.rows("verify", topic)] == [0, 0]
+    mirror.wait_for_round(topic)
     assert json.loads(mirror.ask("status", topic, "--json").stdout)["lag"] == 0
     assert [row["outcome"] for row in mirror.rows("promote", topic)] == ["promoted", "offsets copied"]
     assert [row["outcome"] for row in mirror.rows("promote", topic)] == ["was promoted before"]
@@ -172,4 +174,4 @@ def test_each_command_can_be_interrupted_and_repeated_and_none_writes_to_the_sou
     # A producer was overlooked.
     topics.write(source, topic, [10], partition=1)
     wait_until(lambda: topics.offsets(source, topic) == [10, 1])
-    assert f"the promoted topics lack, in 1 partition: {topic}-1" in mirror.ask("promote", topic, code=10).stderr
+    assert f"other ends than at the last round, in 1 partition: {topic}-1" in mirror.ask("promote", topic, code=10).stderr

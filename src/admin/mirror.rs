@@ -25,7 +25,8 @@
 //! 2. For each leader at the source, a `copier` finds the `position` of its partitions, fetches,
 //!    and appends. `batches` decides what may be appended, and `requests` has the calls.
 //! 3. `rounds` copies the offsets of `groups`. `run` drives all these.
-//! 4. `status`, `verify` and `promotion` are the commands that end. `trouble` has all messages.
+//! 4. `status`, `verify` and `promotion` are the commands that end. They look for `omissions`.
+//! 5. `trouble` has the reasons why a partition is not copied.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,6 +42,7 @@ mod copier;
 mod creation;
 pub mod groups;
 mod layout;
+mod omissions;
 mod position;
 pub mod promotion;
 mod requests;

@@ -1,6 +1,9 @@
 //! `ottla mirror`: copies topics and groups from another cluster, and keeps every offset.
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
+use indicatif::HumanDuration;
 use ottla_admin::mirror::promotion::{OpenTransaction, Promotion, Selection};
 use ottla_admin::mirror::trouble::Failed;
 use ottla_admin::mirror::{Clusters, Patterns, Settings, status, verify};
@@ -19,6 +22,8 @@ use super::table::Printer;
 use super::{output, profile, progress};
 
 mod running;
+
+const ROUNDS_WAIT_MAX: Duration = Duration::from_secs(3);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -123,7 +128,7 @@ struct Promote {
     /// The groups whose offsets are copied
     #[arg(long, value_name = "GROUP,...", value_delimiter = ',', default_value = "*")]
     groups: Vec<String>,
-    /// Do not ask about groups that are ahead of the source
+    /// Do not ask if a group is ahead of the source, or the copy has deleted what the source keeps
     #[arg(short, long)]
     yes: bool,
 }
@@ -273,19 +278,15 @@ impl Promote {
         let promotion = promotion.map_err(failed("nothing was promoted"))?;
         promotion.warnings.iter().for_each(|line| output::warn(line));
 
-        let groups = &promotion.groups;
-        if !groups.ahead.is_empty() {
-            let question = format!(
-                "These groups are further here than at the source, where they may have been reset: {}. \
-                 Keep their offsets, and promote?",
-                groups.ahead.join(", ")
-            );
-            session.confirm(&question, self.yes)?;
+        if !promotion.doubts.is_empty() {
+            promotion.doubts.iter().for_each(|line| output::warn(line));
+            session.confirm("Promote in spite of these warnings?", self.yes)?;
         }
 
         let moved = promotion.execute(&clusters, &list_aborted(session.output.json)).await;
         let moved = moved.map_err(failed("the promotion is not complete, so repeat it"))?;
 
+        let groups = &promotion.groups;
         let mut rows = topic_rows(&promotion.selection);
         rows.extend(done("group", &groups.copied, "offsets copied"));
         rows.extend(done("group", &groups.ahead, "keeps its later offsets"));
@@ -296,8 +297,8 @@ impl Promote {
             return Ok(());
         }
         let line = format!(
-            "the source has records that the promoted topics lack, in {}: {}. Stop its producers, \
-             and move these records with `ottla consume` and `ottla produce`",
+            "the source has other ends than at the last round, in {}: {}. It may have records that \
+             the promoted topics lack. Stop its producers, and compare with `ottla mirror verify`",
             plural(moved.len(), "partition"),
             examples(moved)
         );
@@ -310,6 +311,7 @@ async fn fail_over(mut session: Session, names: Patterns, yes: bool) -> Result<(
     reach(&session.admin, what).await?;
     let selection = Selection::read(&session.admin, &names).await.map_err(failed(what))?;
 
+    warn_of_old_offsets(&session.admin, &selection).await;
     let question = format!(
         "Stop mirroring {} for good? The records that were not copied yet will be missing.",
         examples(selection.all())
@@ -319,6 +321,29 @@ async fn fail_over(mut session: Session, names: Patterns, yes: bool) -> Result<(
     let ended = selection.fail_over(&session.admin, &list_aborted(session.output.json)).await;
     ended.map_err(failed("the failover is not complete, so repeat it"))?;
     session.output.rows(&["kind", "name", "outcome"], &topic_rows(&selection))
+}
+
+/// A failover does not wait long for this, because the cluster may be in trouble, too.
+async fn warn_of_old_offsets(copy: &Admin, selection: &Selection) {
+    let names = Patterns(selection.mirrors.clone());
+    let topics = match status::of_copy(&copy.within(ROUNDS_WAIT_MAX), &names).await {
+        Ok(status) => status.topics,
+        Err(failed) => {
+            return output::warn(&format!("the time of the last round is unknown: {failed}"));
+        }
+    };
+
+    let unknown = topics.iter().filter(|row| row.round_age_ms.is_none());
+    let unknown = examples(unknown.map(|row| row.topic.clone()));
+    if !unknown.is_empty() {
+        output::warn(&format!(
+            "no round is known for {unknown}, so groups may lack their offsets. Check them with `ottla group lag`"
+        ));
+    }
+    if let Some(age_ms) = topics.iter().filter_map(|row| row.round_age_ms).max() {
+        let age = HumanDuration(Duration::from_millis(age_ms as u64));
+        output::print_line(&format!("the offsets of groups are up to {age} old"));
+    }
 }
 
 fn done<'a>(

@@ -245,15 +245,19 @@ fn check_identity(
         return Err(Stop::OtherCluster(origin.cluster_id));
     }
 
-    // An upgrade of the source gives ids to topics that had none. Without ids, only the records and
-    // the number of partitions show a new topic.
-    let is_other = match (origin.topic_id, original.id) {
-        (TopicId::ZERO, _) | (_, TopicId::ZERO) => {
-            (1..copy.places.len()).contains(&original.places.len())
-        }
-        (recorded, current) => recorded != current,
-    };
-    if is_other { Err(Stop::OtherTopic) } else { Ok(()) }
+    // An upgrade of the source gives ids to topics that had none.
+    let has_ids = origin.topic_id != TopicId::ZERO && original.id != TopicId::ZERO;
+    if has_ids && origin.topic_id != original.id {
+        return Err(Stop::OtherTopic);
+    }
+
+    let at_source = original.places.len();
+    let here = copy.places.len();
+    if (1..here).contains(&at_source) {
+        Err(Stop::MorePartitions { at_source, here })
+    } else {
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -303,7 +307,7 @@ mod tests {
             ("again", Stop::OtherTopic),
             ("deleted", Stop::NoTopic),
             ("foreign", Stop::OtherCluster("third".to_owned())),
-            ("idless", Stop::OtherTopic),
+            ("idless", Stop::MorePartitions { at_source: 2, here: 3 }),
         ];
         assert_eq!(layout.stopped, stops.map(|(name, stop)| (name.to_owned(), stop)).into());
     }

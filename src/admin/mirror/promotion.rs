@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use super::groups::{self, Commits};
 use super::layout::{Layout, Place, Topics};
+use super::omissions::{self, Unmirrored};
 use super::position::{self, Located};
 use super::requests::{self, all_of};
 use super::rounds::{GroupOutcomes, Purpose, Round, not_yet, read_ends};
@@ -59,8 +60,17 @@ pub struct Promotion {
     pub selection: Selection,
     pub groups: GroupOutcomes,
     pub warnings: Vec<String>,
+    /// What the operator must accept before the promotion is executed.
+    pub doubts: Vec<String>,
     /// Those of the source, and of the copy, at the last round.
     ends: Offsets,
+}
+
+/// What the last round has found, beside that the copies are whole.
+struct LastRound {
+    other_options: Vec<String>,
+    early_deletions: Vec<String>,
+    groups: GroupOutcomes,
 }
 
 impl OpenTransaction {
@@ -180,27 +190,40 @@ impl Promotion {
         let noted = selection.own.iter().filter(|((topic, _), _)| former.contains(topic));
         ends.extend(noted.map(|(id, commit)| (id.clone(), commit.offset)));
 
+        let groups = GroupOutcomes::default();
         let mut promotion =
-            Promotion { selection, groups: GroupOutcomes::default(), warnings: Vec::new(), ends };
+            Promotion { selection, groups, warnings: Vec::new(), doubts: Vec::new(), ends };
         if promotion.selection.mirrors.is_empty() {
             return Ok(promotion);
         }
+
+        let copy = &clusters.copy;
+        let named = retry(copy, || Layout::read(clusters, &settings.topics)).await?;
+        let Unmirrored { namesakes, absent } = Unmirrored::of(&named, &promotion.selection.own);
+        promotion.doubts.extend(namesakes);
+        promotion.warnings.extend(absent);
 
         let topics = Patterns(promotion.selection.mirrors.clone());
         let settings = Settings { topics, ..settings.clone() };
         let idle_ends = wait_until_idle(clusters, &settings).await?;
         let last_round = || last_round(clusters, &settings, &idle_ends);
-        let (layout, groups) = retry(&clusters.copy, last_round).await.map_err(into_refusal)?;
+        let LastRound { other_options, early_deletions, groups } =
+            retry(copy, last_round).await.map_err(into_refusal)?;
 
-        let names = Vec::from_iter(promotion.selection.mirrors.iter().map(String::as_str));
-        let options = creation::read_options(&clusters.source, &names).await?;
-        promotion.warnings = creation::differences(&layout, &options);
+        promotion.warnings.extend(other_options);
+        promotion.doubts.extend(early_deletions);
+        if !groups.ahead.is_empty() {
+            promotion.doubts.push(format!(
+                "these groups are further here than at the source, where they may have been reset: {}",
+                groups.ahead.join(", ")
+            ));
+        }
         promotion.groups = groups;
         promotion.ends.extend(idle_ends);
         Ok(promotion)
     }
 
-    /// Returns the partitions that have got records at the source since the last round. A consumer
+    /// Returns the partitions whose ends at the source are not those of the last round. A consumer
     /// cannot fence the producers there.
     pub async fn execute(
         &self,
@@ -285,7 +308,7 @@ async fn last_round(
     clusters: &Clusters,
     settings: &Settings,
     idle_ends: &Offsets,
-) -> Result<(Layout, GroupOutcomes), Failed> {
+) -> Result<LastRound, Failed> {
     let round = Round::begin(clusters, settings, Purpose::Last).await?;
     check_selected(&round.layout, settings)?;
     if round.ends != *idle_ends {
@@ -316,8 +339,15 @@ async fn last_round(
     if let Some(place) = round.first_unstable(&clusters.copy, &round.layout.copy_places()).await? {
         return Err(not_yet(format!("{place} has an open transaction. End it at the source")));
     }
-    let outcomes = round.commit(&clusters.copy, settings, Purpose::Last).await?;
-    Ok((round.layout, outcomes))
+
+    let names = Vec::from_iter(settings.topics.0.iter().map(String::as_str));
+    let options = creation::read_options(&clusters.source, &names).await?;
+    let early_deletions = omissions::early_deletions(clusters, &round.layout, &options).await?;
+    Ok(LastRound {
+        other_options: creation::differences(&round.layout, &options),
+        early_deletions: early_deletions.into_values().collect(),
+        groups: round.commit(&clusters.copy, settings, Purpose::Last).await?,
+    })
 }
 
 fn differing(before: &Offsets, after: &Offsets) -> Vec<String> {

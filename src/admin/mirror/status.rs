@@ -9,6 +9,7 @@ use serde::Serialize;
 use super::batches::{self, Response};
 use super::groups::{self, Commits, Note};
 use super::layout::{Layout, Link, Topics};
+use super::omissions::{self, Unmirrored};
 use super::position::{self, BatchReader, Located, ReadBatch};
 use super::requests::{self, Wanted};
 use super::rounds::tombstone_deadlines;
@@ -81,15 +82,21 @@ async fn rows_of(
         let age_ms = note.map(|note| copy.wall_ms().saturating_sub(note.time_ms()).max(0));
         let is_late = age_ms.is_none_or(|age_ms| age_ms > ROUND_AGE_MAX_MS);
 
-        let late = "no round has ended within a minute, so the offsets of groups are not current. \
-                    `ottla mirror run` does not run, or waits for a partition";
+        let has_round = matches!(note, Some(Note::Round { .. }));
+        let problem = (is_late || !has_round).then(|| {
+            let when = if has_round { "within a minute" } else { "yet" };
+            format!(
+                "{name}: no round has ended {when}, so the copy and the offsets of groups are not \
+                 current. `ottla mirror run` does not run, or waits for a partition"
+            )
+        });
         let row = TopicStatus {
             topic: name.clone(),
             source: source.to_owned(),
             partitions: topic.places.len(),
             lag: None,
-            round_age_ms: age_ms.filter(|_| matches!(note, Some(Note::Round { .. }))),
-            problems: is_late.then(|| format!("{name}: {late}")).into_iter().collect(),
+            round_age_ms: age_ms.filter(|_| has_round),
+            problems: problem.into_iter().collect(),
             is_late,
         };
         rows.insert(name.clone(), row);
@@ -107,6 +114,12 @@ async fn inspect(clusters: &Clusters, names: &Patterns) -> Result<(Status, bool)
     let options =
         creation::read_options(source, &Vec::from_iter(at_source.map(String::as_str))).await?;
     let mut warnings = creation::differences(&layout, &options);
+    let Unmirrored { namesakes, absent } = Unmirrored::of(&layout, &own);
+    warnings.extend(namesakes.into_iter().chain(absent));
+    match omissions::early_deletions(clusters, &layout, &options).await {
+        Ok(found) => warnings.extend(found.into_values()),
+        Err(failed) => warnings.push(format!("the starts of the logs are not compared: {failed}")),
+    }
 
     let links = Vec::from_iter(&layout.links);
     let mut all = position::locate(source, copy, &links).await;
@@ -141,7 +154,7 @@ async fn inspect(clusters: &Clusters, names: &Patterns) -> Result<(Status, bool)
             row.problems.push(format!("{name}: {stop}"));
         } else if layout.incomplete.contains(name) {
             row.lag = None;
-            warnings.push(format!("{name} has another number of partitions at the source"));
+            warnings.push(format!("{name} has more partitions at the source"));
         } else if !layout.source.by_name.contains_key(name) {
             warnings.push(format!("{name} mirrors another cluster than that of --from"));
         }

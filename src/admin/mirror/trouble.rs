@@ -29,6 +29,10 @@ pub enum Stop {
     #[error("the source has no such topic, or its user lacks Read on it. {WAYS_OUT}")]
     NoTopic,
     #[error(
+        "the copy has {here} partitions, and its source only {at_source}. Add them at the source, too, unless its topic is a new one. {WAYS_OUT}"
+    )]
+    MorePartitions { at_source: usize, here: usize },
+    #[error(
         "the source has other records at offset {offset}: it was truncated, or created again. {WAYS_OUT}"
     )]
     OtherRecords { offset: i64 },
@@ -41,11 +45,11 @@ pub enum Stop {
     )]
     RecordsDeleted { copy_end: i64, next: i64 },
     #[error(
-        "the source has compacted offset {offset}, and the last round is older than delete.retention.ms, so tombstones may have been missed. {WAYS_OUT}"
+        "the source has compacted offset {offset}, and the last round is older than delete.retention.ms, so tombstones may have been missed. Raise that option at the source above the time of a whole copy. {WAYS_OUT}"
     )]
     TombstonesMissed { offset: i64 },
     #[error(
-        "the source has records of format 0 or 1 at offset {offset}. Let retention remove them there, or copy the topic with MirrorMaker"
+        "the source has records of format 0 or 1 at offset {offset}. Let retention remove them there, and delete the copy. Or end the mirror with `ottla mirror failover`, and copy the topic with MirrorMaker"
     )]
     OldFormat { offset: i64 },
     #[error("a batch of the source begins before offset {offset}, and ends behind it. {WAYS_OUT}")]

@@ -2,7 +2,7 @@
 //!
 //! Two records at one offset must be equal. In a compacted topic, a record may be missing on one
 //! side, but each key must have its last value at the same offset. The offsets that only one side
-//! has reached, or still has, are not compared.
+//! has reached are not compared, and `omissions` judges those that only the source still has.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -16,7 +16,7 @@ use super::promotion::Selection;
 use super::requests::{self, Fetch, PARTITION_BYTES_MAX, Wanted};
 use super::rounds::not_yet;
 use super::trouble::{Failed, Step, Stop, Trouble};
-use super::{Clusters, Patterns, creation, retry};
+use super::{Clusters, Patterns, creation, omissions, retry};
 use crate::client::CallError;
 use crate::client::aborted::AbortedTransactions;
 use crate::client::fetch::{EARLIEST, LATEST};
@@ -90,6 +90,10 @@ pub async fn verify(
     let layout = retry(copy, || Layout::read(clusters, &names)).await?;
     let options =
         creation::read_options(source, &Vec::from_iter(names.0.iter().map(String::as_str))).await?;
+    let early_deletions = || async {
+        omissions::early_deletions(clusters, &Layout::read(clusters, &names).await?, &options).await
+    };
+    let mut early_deletions = retry(copy, early_deletions).await?;
 
     for (name, topic) in &layout.copy.by_name {
         let stop = layout.stopped.get(name).cloned();
@@ -114,7 +118,9 @@ pub async fn verify(
                 Side { admin: copy, step: Step::ReadCopy, place: copied.clone() },
             ];
             let verified = verify_partition(sides, may_be_compacted).await;
-            on_verified(verified.map_err(|failed| failed.of(place))?);
+            let mut verified = verified.map_err(|failed| failed.of(place))?;
+            verified.difference = verified.difference.or(early_deletions.remove(&place.id()));
+            on_verified(verified);
         }
     }
     Ok(())
