@@ -56,9 +56,10 @@ def write_compacted(source, topic):
         for keys in ([None, b"same", None], [b"same"] * 3, [None], [b"same"]):
             write(sender, now_ms + week * STEP_MS, keys)
     write(sender, now_ms, [None, None])
-    write(sender, now_ms, [b"same"])
-    # This batch does not fit into a fetch behind its filler.
-    write(sender, now_ms, [None], headers={"bulk": os.urandom(3 << 19)})
+    # These batches do not fit into a fetch behind their fillers. The first one may also begin a segment.
+    for _ in range(2):
+        write(sender, now_ms, [b"same"])
+        write(sender, now_ms, [None], headers={"bulk": os.urandom(3 << 19)})
 
     payer = topics.transactional(source, topic)
     for keys, end in (([None, b"same"], payer.commit_transaction), ([b"same"] * 2, payer.abort_transaction)) * 2:
