@@ -13,6 +13,7 @@ use super::objects::{Key, Read, StoreReader};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct BatchId {
     end: Offset,
+    base: Offset,
     crc: u32,
 }
 
@@ -35,7 +36,14 @@ pub struct ServedLog {
 }
 
 fn id_of(batch: &Batch) -> BatchId {
-    BatchId { end: batch.next_offset(), crc: batch.crc() }
+    BatchId { end: batch.next_offset(), base: batch.base_offset(), crc: batch.crc() }
+}
+
+impl StoredPartition {
+    /// Whether the store has had another batch at one of its offsets.
+    fn has_rival(&self, id: BatchId) -> bool {
+        self.batches.iter().any(|other| *other != id && other.base < id.end && id.base < other.end)
+    }
 }
 
 impl StoredRecords {
@@ -100,6 +108,11 @@ impl StoredRecords {
             }
             next = batch.next_offset();
 
+            // A batch that has won may have been stored since.
+            if partition.has_rival(id_of(batch)) && may_win(batch) {
+                return Ok(());
+            }
+
             let is_at_stored_offsets = partition.start < next && batch.base_offset() < stored_end;
             if is_at_stored_offsets && !partition.batches.contains(&id_of(batch)) {
                 return match may_win(batch) {
@@ -157,5 +170,19 @@ mod tests {
         assert!(!passes(0, vec![stored(0)]), "it ends early");
         assert!(!passes(0, vec![stored(1)]), "it has a gap");
         assert!(!passes(1, vec![stored(1)]), "it begins late");
+    }
+
+    #[test]
+    fn a_batch_that_has_won_may_be_in_the_store_itself() {
+        let mut records = records_of(&TestStore::with_segments(2), 0);
+        let early = batch(0, b"early");
+        records.0.get_mut(&ID).unwrap().batches.insert(id_of(&early));
+        let passes = |first: Batch| {
+            let log = ServedLog { start: Offset(0), batches: vec![first, batch(1, b"late")] };
+            records.check_served(ID, &log, |found| found.crc() == early.crc()).is_ok()
+        };
+
+        assert!(passes(early.clone()));
+        assert!(!passes(batch(0, b"stored")));
     }
 }
