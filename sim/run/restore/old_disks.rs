@@ -31,7 +31,8 @@ pub(super) mod snapshot;
 
 /// Several sweeps.
 const OBSERVED: Duration = Duration::from_secs(12);
-const WEEK_MS: u64 = 7 * 86_400_000;
+/// Longer than all leaps of a run together.
+const YEAR_MS: u64 = 365 * 86_400_000;
 
 /// The error is the evidence.
 type Outcome<T = ()> = Result<T, String>;
@@ -100,8 +101,8 @@ fn with_long_retention(plan: &Plan) -> Plan {
         });
     }
 
-    for name in ["backup.retention.ms", "object.store.quarantine.ms"] {
-        plan.options.insert(name.to_string(), WEEK_MS.to_string());
+    for name in ["backup.retention.ms", "object.store.quarantine.ms", "metadata.max.retention.ms"] {
+        plan.options.insert(name.to_string(), YEAR_MS.to_string());
     }
     plan
 }
