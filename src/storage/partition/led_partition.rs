@@ -116,19 +116,29 @@ impl LedPartition {
             current_epoch: self.epoch,
             last_fetched_epoch: None,
         };
-        let slice = self.partition.find_records(&params).await.map_err(io::Error::other)?.slice;
         let failed = |error| io::Error::other(self.partition.on_read_error(from, &error));
-        let bytes = read_bytes(&slice).await.map_err(|error| failed(error.into()))?;
+        loop {
+            let replacements = self.partition.lock().replacements;
+            let slice = self.partition.find_records(&params).await.map_err(io::Error::other)?.slice;
+            let bytes = read_bytes(&slice).await.map_err(|error| failed(error.into()))?;
 
-        // After compaction the slice may be of a later segment than `from`.
-        let first = BatchHeader::parse(&bytes).map_or(from, |batch| batch.base_offset().max(from));
-        let (base, end) = self.partition.lock().log.segment_of(first);
-        let batches = bytes.clone();
-        let is_cut = slice.len < slice.available;
-        let checking = self.partition.env.offload(move || intact_bytes(batches, from..end, is_cut));
-        match checking.await {
-            Some(len) => Ok(bytes.slice(..len)),
-            None => Err(failed(ReadError::Damaged { base, at: slice.at })),
+            // After compaction the slice may be of a later segment than `from`.
+            let first =
+                BatchHeader::parse(&bytes).map_or(from, |batch| batch.base_offset().max(from));
+            let (base, end) = self.partition.lock().log.segment_of(first);
+            let batches = bytes.clone();
+            let is_cut = slice.len < slice.available;
+            let checking =
+                self.partition.env.offload(move || intact_bytes(batches, from..end, is_cut));
+            if let Some(len) = checking.await {
+                return Ok(bytes.slice(..len));
+            }
+
+            // A merged file has its name before the log knows that the segment reaches further.
+            self.partition.wait_for_replacement().await;
+            if !self.partition.is_lookup_outdated(replacements) {
+                return Err(failed(ReadError::Damaged { base, at: slice.at }));
+            }
         }
     }
 }
