@@ -23,6 +23,8 @@ const WARM_MS: u64 = 2000;
 
 /// The source loses committed records in this share of the plans.
 const WITH_LOSS: f64 = 0.25;
+/// All mirrors are away for seconds in this share of the plans.
+const WITH_OUTAGE: f64 = 0.3;
 
 /// With these the cleaner has work within a run.
 const OPTIONS: [(&str, &str); 7] = [
@@ -69,7 +71,7 @@ impl Plan {
             accepts_loss: prng.happens(0.5),
             bytes_max: *prng.pick(&[200, 2000, 1 << 20]),
             bytes_per_second: *prng.pick(&[None, None, Some(2000)]),
-            distance_ms: *prng.pick(&[0, 10, 60]),
+            distance_ms: *prng.pick(&[0, 10, 60, 120]),
             writers: writers(prng),
             quiet_ms: 0..0,
             changes: changes(prng),
@@ -101,6 +103,16 @@ impl Plan {
             let at_ms = prng.between(500..LASTS_MS);
             let for_ms = prng.between(20..3000);
             mirror.faults.push(HostFault { at_ms, host: prng.index(hosts), for_ms, harm });
+        }
+
+        // The source deletes and compacts records that no mirror has seen.
+        if prng.happens(WITH_OUTAGE) {
+            let at_ms = prng.between(WARM_MS..LASTS_MS / 2);
+            let for_ms = prng.between(3000..8000);
+            for host in self.nodes.len()..hosts {
+                let harm = *prng.pick(&[Harm::Kill(Kill::Process), Harm::Pause, Harm::CutFromAll]);
+                mirror.faults.push(HostFault { at_ms, host, for_ms, harm });
+            }
         }
     }
 
@@ -163,7 +175,7 @@ fn topics(prng: &mut Prng) -> Vec<TopicPlan> {
     let compact = ("cleanup.policy", "compact");
     let of_output = match prng.index(4) {
         0 => owned(&[]),
-        1 => owned(&[compact, (TOMBSTONE_TIME, "3000")]),
+        1 => owned(&[compact, (TOMBSTONE_TIME, "1500")]),
         _ => owned(&[compact]),
     };
 

@@ -40,7 +40,8 @@ use crate::plan::mirror::{Change, Side, WriterKind, WriterPlan};
 
 pub(super) const GROUP: &str = "copier";
 
-const KEYS: u64 = 6;
+/// So many keys are in use at a time. Each second one of them is retired, perhaps with a tombstone.
+const KEYS: u64 = 4;
 const RETRY: Duration = Duration::from_millis(100);
 /// A transaction that a killed writer has left stays open until the run ends it.
 const TRANSACTION_TIMEOUT_MS: i32 = 900_000;
@@ -264,10 +265,11 @@ impl<'a> Writer<'a> {
             ..BatchOptions::default()
         });
         let prefix = if self.side == Side::Copy { OWN_KEY } else { "key" };
+        let first_key = self.scene.world.now().as_secs();
         for at in 0..count {
             batch.push(NewRecord {
                 timestamp_ms: self.admin.wall_ms(),
-                key: Some(format!("{prefix}-{}", self.random(KEYS)).into()),
+                key: Some(format!("{prefix}-{}", first_key + self.random(KEYS)).into()),
                 value: (at == 0 || self.random(2) == 0).then(|| value.clone()),
                 ..NewRecord::default()
             });
