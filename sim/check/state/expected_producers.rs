@@ -58,6 +58,11 @@ impl ExpectedProducers {
     /// The batch is in the log, whoever was told so.
     pub fn apply(&mut self, batch: &Batch) {
         let Some(sent) = batch.sent else { return };
+        // A mirror may copy a marker of which compaction has left only the header. That ends nothing.
+        if batch.is_control && batch.records().is_empty() {
+            return;
+        }
+
         let fresh = || ExpectedProducer {
             epoch: sent.epoch,
             timestamp_ms: batch.max_timestamp_ms,
