@@ -13,6 +13,7 @@
 //! - Nor does that end bind them if the source has lost committed records, or the whole topic.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -44,11 +45,12 @@ const COMMIT_MARK: &str = "commit-";
 const GROUP_TOPIC: &str = "__consumer_offsets";
 
 /// What should come about in some run of a batch.
-const REACHED: [&str; 8] = [
+const REACHED: [&str; 9] = [
     "mirror: batch copied",
     "mirror: gap filled",
     "mirror: offset copied",
     "mirror: transaction listed as aborted",
+    "mirror: loss accepted",
     "mirror: source lost records",
     "mirror: promoted",
     "mirror: failed over",
@@ -259,8 +261,10 @@ impl MirrorChecker {
         state.listed.entry(partition).or_default().aborted.push(transaction.clone());
     }
 
-    pub fn on_listed_loss(&self, partition: PartitionId, offsets: std::ops::Range<i64>) {
-        self.state().listed.entry(partition).or_default().losses.push(offsets);
+    pub fn on_listed_loss(&self, partition: PartitionId, offsets: Range<i64>) {
+        let mut state = self.state();
+        state.count("mirror: loss accepted");
+        state.listed.entry(partition).or_default().losses.push(offsets);
     }
 
     /// A promotion is about to make its last checks.
@@ -287,6 +291,7 @@ impl MirrorChecker {
         topics.any(|topic| state.copy_image.mirror_source(&topic.name).is_none())
     }
 
+    /// Whether the topic has stopped being a mirror before it got its first batch.
     pub fn was_promoted_empty(&self, topic: &str) -> bool {
         let state = self.state();
         let mut all = state.partitions.values();
@@ -313,6 +318,7 @@ impl MirrorChecker {
         found.map_or(0, |(_, partition)| partition.committed_end())
     }
 
+    /// The offsets that the mirror has filled in all partitions.
     pub fn copied_records(&self) -> u64 {
         self.state().partitions.values().map(|partition| partition.state().end as u64).sum()
     }
