@@ -68,7 +68,15 @@ impl Plan {
         limits.retain(|_| prng.happens(WITH_SMALL_LIMIT));
 
         if prng.happens(WITH_SHORT_IDLE_TIME) {
-            limits.push((IDLE_TIME, *prng.pick(&[500, 1500, 4000])));
+            let idle_ms = *prng.pick(&[500, 1500, 4000]);
+            limits.push((IDLE_TIME, idle_ms));
+
+            // A member of a streams group pauses after an error, too. So it would find each of its
+            // connections closed.
+            for member in self.streams.iter_mut().flat_map(|streams| &mut streams.members) {
+                member.pause_ms = member.pause_ms.min(idle_ms as u64 / 2);
+            }
+
             // Neither the inspector nor the calm stretch gets by with a connection that was closed.
             self.skips_inspection = true;
             self.calm_ms = None;
