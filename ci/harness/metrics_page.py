@@ -1,5 +1,6 @@
 """Writes docs/metrics.md from the scrape of a node that uses every feature."""
 
+import contextlib
 import re
 import tempfile
 from pathlib import Path
@@ -9,16 +10,18 @@ import pki
 import shares
 from clusters import wait_until
 from commands import get, http_url, ottla
+from mirrors import Mirror
 
 PAGE = brokers.ROOT / "docs/metrics.md"
 COMMAND = "ci/python ci/harness/metrics_page.py"
 HEAD = f"""# Metrics
 
-Generated from a node's `/metrics`; `{COMMAND}` writes it. [Monitoring](monitoring.md) says which node reports what.
+Generated from the `/metrics` of a node and of [a mirror](migrate.md#a-standby-cluster); `{COMMAND}` writes it. [Monitoring](monitoring.md) says which node reports what.
 A metric appears when its feature is in use. Those that [clients push](monitoring.md#metrics-of-clients), `org_apache_kafka_*` and `kafka_client_*`, are not listed.
 """
 # A metric stands in the first section whose pattern is in its name.
 SECTIONS = {
+    "The process of a mirror": "ottla_mirror_",
     "Object store and backup": "_remote|object_store|backup|restore",
     "Schemas": "ottla_schema_",
     "Queues": "_share",
@@ -61,6 +64,18 @@ def use_features_and_scrape(node: brokers.Ottla) -> str:
     return get(url)[1]
 
 
+def mirror_and_scrape(home: Path, source: brokers.Ottla) -> str:
+    address = f"127.0.0.1:{brokers.free_port()}"
+    url = f"http://{address}/metrics"
+    copy = brokers.Ottla(home / "copy", {"offsets.topic.num.partitions": 1})
+    with contextlib.ExitStack() as stack:
+        stack.callback(copy.discard)
+        mirror = Mirror(home, source.address, copy.start().address).start("orders", "--metrics", address)
+        stack.callback(mirror.discard)
+        mirror.wait_until("a lag", lambda: "ottla_mirror_lag_offsets{" in (get(url)[1] or ""))
+        return get(url)[1]
+
+
 def page(scrape: str) -> str:
     rows: dict[str, list[str]] = {title: [] for title in SECTIONS}
     for name, meaning, kind, series in re.findall(r"# HELP (\w+) (.*)\n# TYPE \w+ (\w+)\n((?:\w.*\n)+)", scrape):
@@ -84,7 +99,8 @@ def generate() -> str:
         }
         node = TlsNode(Path(home, "node"), pki.make(Path(home), "CN=node").pem, settings)
         try:
-            return page(use_features_and_scrape(node.start()))
+            of_node = use_features_and_scrape(node.start())
+            return page(of_node + mirror_and_scrape(Path(home), node))
         finally:
             node.discard()
 
