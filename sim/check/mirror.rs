@@ -273,7 +273,7 @@ impl MirrorChecker {
         state.due = self.source_ends(&state);
     }
 
-    /// A promotion or a failover has ended. With `is_whole` it has said that the copy lacks nothing.
+    /// A promotion or failover has ended. With `is_whole` it has said that the copy lacks nothing.
     pub fn on_cut_over(&self, is_whole: bool) {
         let mut state = self.state();
         state.is_over = true;

@@ -4,11 +4,14 @@
 //! hosts of two mirrors, of the operator and of the writers. The other clients and the faults of
 //! [`Plan`] are not used.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
+use super::fault::Class;
 use crate::world::Kill;
 
 /// The topics have this option only if their tombstones may go within a run.
@@ -48,7 +51,7 @@ pub struct WriterPlan {
     pub kind: WriterKind,
     /// It writes to the last topic, and then commits a group's offset in the first one.
     pub commits_offsets: bool,
-    /// The longest pause between two steps, and the longest time for which a transaction stays open.
+    /// The longest pause between two steps, and also before the end of a transaction.
     pub pause_ms: u64,
 }
 
@@ -118,6 +121,21 @@ pub enum Harm {
 impl MirrorPlan {
     pub fn side_of(&self, node: usize) -> Side {
         if node < self.source_nodes { Side::Source } else { Side::Copy }
+    }
+
+    /// Counts the faults that begin before `now`.
+    pub fn struck(&self, now: Duration) -> BTreeMap<Class, u64> {
+        let mut counts = BTreeMap::new();
+        for fault in self.faults.iter().filter(|fault| Duration::from_millis(fault.at_ms) < now) {
+            let class = match fault.harm {
+                Harm::Kill(Kill::Process) => Class::Crash,
+                Harm::Kill(Kill::Power(_)) => Class::PowerLoss,
+                Harm::Pause => Class::Pause,
+                Harm::CutFromAll | Harm::CutFromNodes | Harm::CutFromReplicas => Class::Partition,
+            };
+            *counts.entry(class).or_default() += 1;
+        }
+        counts
     }
 }
 

@@ -197,7 +197,8 @@ impl Scene {
         let others = if harm == Harm::CutFromAll { hosts_end } else { self.plan.nodes.len() };
         let port = (harm == Harm::CutFromReplicas).then_some(BROKER_PORT);
         self.at(at_ms, move |world| {
-            world.record(&world.name(host), format!("fault {id}: {harm:?} for {for_ms} ms"));
+            let name = world.name(host);
+            world.record("nemesis", format!("#{id} {harm:?} of {name} for {for_ms} ms"));
             match harm {
                 Harm::Kill(how) => world.kill(host, how),
                 Harm::Pause => world.pause(host),

@@ -203,7 +203,8 @@ fn run_on_this_thread(plan: Plan, kept_max: usize, until: Option<Duration>) -> R
         Failure { events, ..failure }
     });
     let nemesis = remains.nemesis.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-    let faults = nemesis.as_ref().map(|nemesis| nemesis.struck()).unwrap_or_default();
+    let of_mirror = plan.mirror.as_ref().map(|mirror| mirror.struck(world.now()));
+    let faults = nemesis.as_ref().map(Nemesis::struck).or(of_mirror).unwrap_or_default();
     let workload = remains.workload.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     let history = workload.as_ref().map(|workload| workload.history.entries()).unwrap_or_default();
     let checker = remains.checker.lock().unwrap_or_else(|poisoned| poisoned.into_inner());

@@ -1,4 +1,4 @@
-//! Judges one batch that a leader of the copy appends, by what the source has committed (MI1 to MI4).
+//! Judges a batch that a leader of the copy appends, by what the source has committed (MI1 to MI4).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
