@@ -84,8 +84,8 @@ impl Scene {
         let on_abort = |transaction: &OpenTransaction| self.checker.on_listed_abort(transaction);
 
         if command == Command::Failover {
-            // A repeated command knows a former mirror by its note, which an empty copy may lack. It
-            // then refuses with the name of the topic, and the operator leaves that one out.
+            // A repeated command knows a former mirror by its note, which an empty copy may lack.
+            // It then refuses with the name of the topic, and the operator leaves that one out.
             settings.topics.0.retain(|topic| !self.checker.was_promoted_empty(topic));
             let copy = Admin::new(&self.client(env, Side::Copy, &[]));
             Selection::read(&copy, &settings.topics).await?.fail_over(&copy, &on_abort).await?;
