@@ -130,25 +130,28 @@ def numbers(found: Iterable[Record]) -> list[int]:
     return [int(record.value or b"") for record in found]
 
 
+def ask_coordinator(target: Target, api: str, body: dict[str, Any]) -> list[Any]:
+    """The partitions of the first response without an error."""
+    all_nodes = nodes(target)
+    found: list[Any] = []
+
+    def is_answered() -> bool:
+        coordinator = ask(all_nodes[1], "FindCoordinator", 2, {"key": body["group_id"]})["node_id"]
+        response = ask(all_nodes.get(coordinator, all_nodes[1]), api, 5, body)
+        found[:] = [each for topic in response["topics"] for each in topic["partitions"]]
+        return not any(each.get("error_code") for each in (response, *found))
+
+    wait_until(is_answered)
+    return sorted(found, key=lambda each: each["partition_index"])
+
+
 def commit(target: Target, group: str, topic: str, offset: int, metadata: str = "") -> None:
-    """In partition 0."""
-    member = consumer(target, group)
-    member.commit(offsets=[TopicPartition(topic, 0, offset, metadata=metadata)], asynchronous=False)
-    member.close()
+    """In partition 0. Python's librdkafka would add a NUL byte to the metadata."""
+    partitions = [{"partition_index": 0, "committed_offset": offset, "committed_metadata": metadata}]
+    ask_coordinator(target, "OffsetCommit", {"group_id": group, "topics": [{"name": topic, "partitions": partitions}]})
 
 
 def commits(target: Target, group: str, topic: str, partitions: int = 1) -> list[tuple[int, str]]:
     """The offsets with their metadata, by partition. A missing offset is negative."""
-    all_nodes = nodes(target)
     body = {"group_id": group, "topics": [{"name": topic, "partition_indexes": list(range(partitions))}]}
-    found: list[Any] = []
-
-    def is_answered() -> bool:
-        coordinator = ask(all_nodes[1], "FindCoordinator", 2, {"key": group})["node_id"]
-        response = ask(all_nodes.get(coordinator, all_nodes[1]), "OffsetFetch", 5, body)
-        found[:] = [each for of_topic in response["topics"] for each in of_topic["partitions"]]
-        return not any(each["error_code"] for each in (response, *found))
-
-    wait_until(is_answered)
-    found.sort(key=lambda each: each["partition_index"])
-    return [(each["committed_offset"], each["metadata"] or "") for each in found]
+    return [(each["committed_offset"], each["metadata"] or "") for each in ask_coordinator(target, "OffsetFetch", body)]
