@@ -57,7 +57,7 @@ def test_a_truncated_source_stops_its_partition_alone_until_the_copy_is_deleted(
     mirror.wait_until("the other partition", lambda: topics.offsets(copy, topic) == [20, 1])
     assert topics.numbers(topics.records(copy, topic)) == [*range(20), 200]
     differences = [row["difference"] for row in mirror.rows("verify", topic, code=10)]
-    assert differences == ["the records at offset 10 differ", None]
+    assert differences == ["the records differ at offset 10", None]
     assert "has other records" in mirror.ask("promote", topic, code=4).stderr
 
     ottla(copy, "topic", "delete", topic, "--yes")

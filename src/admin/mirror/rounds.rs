@@ -198,25 +198,31 @@ fn is_ahead(at_copy: &Commits, at_source: &Commits) -> bool {
         .any(|(id, commit)| at_copy.get(id).is_some_and(|own| own.offset > commit.offset))
 }
 
-/// For each topic, the time until which its source keeps all tombstones that the copy lacks. A topic
-/// without a note has none. `own` are the offsets of the mirror's own group.
-pub(super) fn tombstone_deadlines(
-    layout: &Layout,
-    own: &Commits,
-    at_source: &SourceOptions,
-) -> BTreeMap<String, i64> {
-    let kept_ms = |options: &Options| options.get("delete.retention.ms")?.parse::<i64>().ok();
+/// For each topic, the time until which its source keeps all tombstones that the copy lacks.
+#[derive(Default)]
+pub(super) struct TombstoneDeadlines(BTreeMap<String, i64>);
 
-    let mut deadlines = BTreeMap::new();
-    for (name, copy) in &layout.copy.by_name {
-        // The copy has the value that the source had at first. A longer one may have come too late.
-        let current = at_source.get(name).and_then(Option::as_ref).and_then(kept_ms);
-        let shortest = current.into_iter().chain(kept_ms(&copy.options)).min();
-        if let Some((note, kept_ms)) = Note::of_topic(own, name).zip(shortest) {
-            deadlines.insert(name.clone(), note.time_ms().saturating_add(kept_ms));
+impl TombstoneDeadlines {
+    /// `own` are the offsets of the mirror's own group.
+    pub(super) fn new(layout: &Layout, own: &Commits, at_source: &SourceOptions) -> Self {
+        let kept_ms = |options: &Options| options.get("delete.retention.ms")?.parse::<i64>().ok();
+
+        let mut deadlines = BTreeMap::new();
+        for (name, copy) in &layout.copy.by_name {
+            // The copy has the value that the source had at first. A longer one may have come too late.
+            let current = at_source.get(name).and_then(Option::as_ref).and_then(kept_ms);
+            let shortest = current.into_iter().chain(kept_ms(&copy.options)).min();
+            if let Some((note, kept_ms)) = Note::of_topic(own, name).zip(shortest) {
+                deadlines.insert(name.clone(), note.time_ms().saturating_add(kept_ms));
+            }
         }
+        TombstoneDeadlines(deadlines)
     }
-    deadlines
+
+    /// Nothing is known of a topic without a note, so its deadline counts as passed.
+    pub(super) fn has_passed(&self, topic: &str, now_ms: i64) -> bool {
+        self.0.get(topic).is_none_or(|deadline_ms| now_ms > *deadline_ms)
+    }
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use super::copier::Copier;
 use super::layout::{Layout, Link, Place};
 use super::position::Bounds;
 use super::promotion::OpenTransaction;
-use super::rounds::{Purpose, Round, not_yet};
+use super::rounds::{Purpose, Round, TombstoneDeadlines, not_yet};
 use super::trouble::{Failed, Step, Stop, Trouble};
 use super::{Clusters, Settings};
 use crate::Admin;
@@ -94,7 +94,7 @@ struct State {
     leaders: Vec<i32>,
     /// A request has failed in a way that a newer layout may cure.
     wants_layout: bool,
-    tombstone_deadlines: BTreeMap<String, i64>,
+    tombstone_deadlines: TombstoneDeadlines,
     /// Has an entry for each link of the layout, and for no other.
     partitions: BTreeMap<TopicIdPartition, Tracked>,
     failures: BTreeMap<Job, Lasting>,
@@ -305,7 +305,7 @@ impl Mirror {
         }
     }
 
-    fn publish(&self, layout: Layout, tombstone_deadlines: BTreeMap<String, i64>) {
+    fn publish(&self, layout: Layout, tombstone_deadlines: TombstoneDeadlines) {
         let now = self.clusters.copy.now();
         let mut state = self.state();
 
@@ -371,7 +371,7 @@ impl Mirror {
 
     pub(super) fn may_lack_tombstones(&self, link: &Link) -> bool {
         let now_ms = self.clusters.copy.wall_ms();
-        self.state().tombstone_deadlines.get(&*link.copy.topic).is_none_or(|last| now_ms > *last)
+        self.state().tombstone_deadlines.has_passed(&link.copy.topic, now_ms)
     }
 
     /// Waits as the limit of bytes demands. Returns how much the next fetch may bring.

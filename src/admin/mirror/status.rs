@@ -12,7 +12,7 @@ use super::layout::{Layout, Link, Topics};
 use super::omissions::{self, Unmirrored};
 use super::position::{self, BatchReader, Located, ReadBatch};
 use super::requests::{self, Wanted};
-use super::rounds::tombstone_deadlines;
+use super::rounds::TombstoneDeadlines;
 use super::trouble::{Failed, Step, Trouble};
 use super::{Clusters, Patterns, creation, retry};
 use crate::Admin;
@@ -123,8 +123,9 @@ async fn inspect(clusters: &Clusters, names: &Patterns) -> Result<(Status, bool)
 
     let links = Vec::from_iter(&layout.links);
     let mut all = position::locate(source, copy, &links).await;
-    check_next_batches(source, &links, &tombstone_deadlines(&layout, &own, &options), &mut all)
-        .await;
+    let deadlines = TombstoneDeadlines::new(&layout, &own, &options);
+    check_next_batches(source, &links, &deadlines, &mut all).await;
+
     let committed = Isolation::ReadCommitted;
     let stable =
         requests::offsets(copy, Step::ReadCopy, &layout.copy_places(), LATEST, committed).await;
@@ -166,13 +167,12 @@ async fn inspect(clusters: &Clusters, names: &Patterns) -> Result<(Status, bool)
 async fn check_next_batches(
     source: &Admin,
     links: &[&Link],
-    tombstone_deadlines: &BTreeMap<String, i64>,
+    deadlines: &TombstoneDeadlines,
     all: &mut [Located],
 ) {
     let check = |located: &mut Located, link: &Link, records: &Bytes| {
         let (Some(bounds), Ok(position)) = (located.bounds, &located.position) else { return };
-        let deadline = tombstone_deadlines.get(&*link.copy.topic);
-        let may_lack_tombstones = deadline.is_none_or(|last| source.wall_ms() > *last);
+        let may_lack_tombstones = deadlines.has_passed(&link.copy.topic, source.wall_ms());
 
         let response = Response { records, high_watermark: bounds.source_end, may_lack_tombstones };
         if let Err(stop) = batches::next_chunk(*position, &response) {

@@ -22,7 +22,7 @@ use crate::client::aborted::AbortedTransactions;
 use crate::client::fetch::{EARLIEST, LATEST};
 use crate::client::offsets::Isolation;
 use crate::protocol::records::batch::Batch;
-use crate::{Admin, Error, only};
+use crate::{Admin, Error, Retries, only};
 
 /// The keys of a partition that need more memory are compared in several passes.
 const KEYS_BYTES_MAX: usize = 64 << 20;
@@ -76,7 +76,6 @@ struct LastValues {
 enum Comparison {
     Equal { records: u64 },
     Differs(String),
-    TooManyKeys,
 }
 
 /// Calls `on_verified` for each partition of the selected mirrors, and of former ones.
@@ -143,8 +142,8 @@ async fn verify_partition(
                 continue;
             }
             Err(failed) => return Err(failed),
-            Ok(Ok(records)) => (records, None),
-            Ok(Err(difference)) => (0, Some(difference)),
+            Ok(Comparison::Equal { records }) => (records, None),
+            Ok(Comparison::Differs(difference)) => (0, Some(difference)),
         };
         return Ok(Verified {
             topic: sides[0].place.topic.to_string(),
@@ -158,21 +157,19 @@ async fn verify_partition(
     }
 }
 
-/// The number of equal records, or the first difference.
 async fn compare(
     sides: &[Side<'_>; 2],
     offsets: &Range<i64>,
     may_be_compacted: bool,
-) -> Result<Result<u64, String>, Failed> {
+) -> Result<Comparison, Failed> {
     let mut passes = 1;
     let mut pass = 0;
     loop {
         let keys = LastValues { pass, passes, offsets: BTreeMap::new(), bytes: 0 };
         match compare_once(sides, offsets, may_be_compacted.then_some(keys)).await? {
-            Comparison::Differs(difference) => return Ok(Err(difference)),
-            Comparison::Equal { records } if pass + 1 == passes => return Ok(Ok(records)),
-            Comparison::Equal { .. } => pass += 1,
-            Comparison::TooManyKeys => {
+            Some(Comparison::Equal { .. }) if pass + 1 < passes => pass += 1,
+            Some(comparison) => return Ok(comparison),
+            None => {
                 passes *= 2;
                 pass = 0;
             }
@@ -180,12 +177,12 @@ async fn compare(
     }
 }
 
-/// Without `keys`, each record must be on both sides.
+/// Without `keys`, each record must be on both sides. `None` if the keys need too much memory.
 async fn compare_once(
     sides: &[Side<'_>; 2],
     offsets: &Range<i64>,
     mut keys: Option<LastValues>,
-) -> Result<Comparison, Failed> {
+) -> Result<Option<Comparison>, Failed> {
     let mut readers = sides.clone().map(|side| Records::new(side, offsets.clone()));
     let mut equal = 0;
     loop {
@@ -193,24 +190,21 @@ async fn compare_once(
         let Some(offset) = heads.into_iter().flatten().min() else { break };
         let pair = readers.each_mut().map(|reader| reader.take(offset));
 
-        match &pair {
-            [Some(original), Some(copied)] if original == copied => equal += 1,
-            [Some(_), Some(_)] => {
-                return Ok(Comparison::Differs(format!("the records at offset {offset} differ")));
-            }
-            [Some(_), None] if keys.is_none() => {
-                return Ok(Comparison::Differs(format!("only the source has offset {offset}")));
-            }
-            [None, Some(_)] if keys.is_none() => {
-                return Ok(Comparison::Differs(format!("only the copy has offset {offset}")));
-            }
-            _ => {}
+        let difference = match &pair {
+            [Some(original), Some(copied)] if original != copied => Some("the records differ at"),
+            [Some(_), None] if keys.is_none() => Some("only the source has"),
+            [None, Some(_)] if keys.is_none() => Some("only the copy has"),
+            _ => None,
+        };
+        if let Some(words) = difference {
+            return Ok(Some(Comparison::Differs(format!("{words} offset {offset}"))));
         }
+        equal += u64::from(pair.iter().all(Option::is_some));
 
         if let Some(keys) = &mut keys {
             keys.add(offset, &pair);
             if keys.bytes > KEYS_BYTES_MAX && keys.offsets.len() > 1 {
-                return Ok(Comparison::TooManyKeys);
+                return Ok(None);
             }
         }
     }
@@ -219,7 +213,7 @@ async fn compare_once(
         Some(keys) => keys.first_difference(sides, offsets.end).await?,
         None => None,
     };
-    Ok(difference.map_or(Comparison::Equal { records: equal }, Comparison::Differs))
+    Ok(Some(difference.map_or(Comparison::Equal { records: equal }, Comparison::Differs)))
 }
 
 impl LastValues {
@@ -271,14 +265,10 @@ impl LastValues {
 impl Side<'_> {
     /// The start, and the last stable offset.
     async fn range(&mut self) -> Result<Range<i64>, Failed> {
-        let admin = self.admin;
-        let mut retries = admin.retries();
+        let mut retries = self.admin.retries();
         loop {
-            let range = async { Ok(self.offset(EARLIEST).await?..self.offset(LATEST).await?) };
-            match range.await {
-                Err(failed) if Failed::is_transient(&failed) && retries.pause().await => {
-                    self.find_leader().await?;
-                }
+            match async { Ok(self.offset(EARLIEST).await?..self.offset(LATEST).await?) }.await {
+                Err(failed) => self.prepare_retry(failed, &mut retries).await?,
                 range => return range,
             }
         }
@@ -291,7 +281,16 @@ impl Side<'_> {
         only(found).map_err(|error| self.step.failed(error))?
     }
 
-    async fn find_leader(&mut self) -> Result<(), Failed> {
+    /// Waits, and looks for the leader again. Returns `failed` if there is no next attempt.
+    async fn prepare_retry(
+        &mut self,
+        failed: Failed,
+        retries: &mut Retries<'_>,
+    ) -> Result<(), Failed> {
+        if !failed.is_transient() || !retries.pause().await {
+            return Err(failed);
+        }
+
         let name = Patterns(vec![self.place.topic.to_string()]);
         let topics = Topics::read(self.admin, self.step, &name).await?;
         let is_same = |place: &&Place| {
@@ -324,7 +323,10 @@ impl<'a> Records<'a> {
             } else if self.unread.is_empty() {
                 return Ok(None);
             } else {
-                self.fetch_with_retries().await?;
+                let mut retries = admin.retries();
+                while let Err(failed) = self.fetch().await {
+                    self.side.prepare_retry(failed, &mut retries).await?;
+                }
             }
         }
         Ok(self.records.front().map(|(offset, _)| *offset))
@@ -333,19 +335,6 @@ impl<'a> Records<'a> {
     /// The next record, if it is at `offset`.
     fn take(&mut self, offset: i64) -> Option<Content> {
         self.records.pop_front_if(|(next, _)| *next == offset).map(|(_, content)| content)
-    }
-
-    async fn fetch_with_retries(&mut self) -> Result<(), Failed> {
-        let admin = self.side.admin;
-        let mut retries = admin.retries();
-        loop {
-            match self.fetch().await {
-                Err(failed) if failed.is_transient() && retries.pause().await => {
-                    self.side.find_leader().await?;
-                }
-                fetched => return fetched,
-            }
-        }
     }
 
     async fn fetch(&mut self) -> Result<(), Failed> {

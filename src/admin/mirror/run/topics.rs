@@ -11,7 +11,7 @@ use crate::mirror::creation::{self, SourceOptions};
 use crate::mirror::groups::{self, Commits, Note, OWN_GROUP};
 use crate::mirror::layout::{Layout, Place};
 use crate::mirror::requests::{self, all_of};
-use crate::mirror::rounds::{not_yet, tombstone_deadlines};
+use crate::mirror::rounds::{TombstoneDeadlines, not_yet};
 use crate::mirror::trouble::{Failed, Step};
 use crate::protocol::error::ErrorCode;
 use crate::types::Instant;
@@ -78,7 +78,7 @@ impl<'a> TopicWatch<'a> {
 
         let mut own = groups::own_commits(&clusters.copy).await?;
         self.note_empty_copies(&mut layout, &mut own).await?;
-        let deadlines = tombstone_deadlines(&layout, &own, &self.source_options);
+        let deadlines = TombstoneDeadlines::new(&layout, &own, &self.source_options);
         self.mirror.publish(layout, deadlines);
 
         self.is_first = false;
