@@ -5,12 +5,14 @@
 //! operator. The copy also has a `StateChecker`. That of the source follows only the metadata,
 //! because a source may lose committed records.
 //!
-//! A consumer cannot see everything, so there are three excuses, each with its cause in the run:
+//! A consumer cannot see everything, so there are four excuses, each with its cause in the run:
 //!
 //! - A difference is not found once the source has deleted or compacted the last copied batch.
 //! - The source's end does not bind a round or a promotion while one of its running nodes has not
 //!   heard of the partition's leader: that node may answer with an older end.
 //! - Nor does that end bind them if the source has lost committed records, or the whole topic.
+//! - The copy follows a deletion that the source's next leader may never hear of. `verify` then
+//!   rightly reports records that only the source has.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -24,7 +26,7 @@ use ottla::metadata::image::MetadataImage;
 use ottla::types::{TopicId, TopicIdPartition};
 
 use self::appends::{Append, CopyState, Listed, continues};
-use self::logs::{Partition, records};
+use self::logs::{Partition, Replica, records};
 use crate::check::Invariant::{
     AcknowledgedNeverLost, MirrorDestroysNothing, MirroredIdsApart, OffsetsFollowRecords,
     OnlyMirrorAppends, PromotionIsWhole,
@@ -305,6 +307,14 @@ impl MirrorChecker {
         self.state().originals().any(|(_, partition)| partition.has_lost_records)
     }
 
+    /// Whether a leader of the source was deposed before its followers had heard of its deletion.
+    pub fn has_start_gone_back(&self, (topic, index): &PartitionId) -> bool {
+        let state = self.state();
+        let mut named =
+            state.originals().filter(|(id, source)| source.topic == *topic && id.1 == *index);
+        named.any(|(id, source)| state.leader(id).is_some_and(|leader| leader.start < source.start))
+    }
+
     pub fn lags(&self) -> Vec<Lag> {
         let state = self.state();
         state.originals().filter_map(|(id, _)| state.lag(id, self.plan.accepts_loss)).collect()
@@ -359,6 +369,12 @@ impl State {
 
     fn source_of(&self, (topic, index): TopicIdPartition) -> &Partition {
         &self.partitions[&(self.origins[&topic], index)]
+    }
+
+    /// Of a partition of the source.
+    fn leader(&self, id: TopicIdPartition) -> Option<&Replica> {
+        let leader = self.source_image.partition(id.0, id.1)?.leader?;
+        self.partitions[&id].replicas.get(&node_of(leader))
     }
 
     fn copy_of(&self, (topic, index): TopicIdPartition) -> Option<&Partition> {
@@ -468,9 +484,7 @@ impl State {
     fn lag(&self, id: TopicIdPartition, accepts_loss: bool) -> Option<Lag> {
         let source = &self.partitions[&id];
         let partition = (source.topic.clone(), id.1);
-        let leader = self.source_image.partition(id.0, id.1).and_then(|known| known.leader);
-        let leader = leader.and_then(|leader| source.replicas.get(&node_of(leader)));
-        let Some((leader, copy)) = leader.zip(self.copy_of(id)) else {
+        let Some((leader, copy)) = self.leader(id).zip(self.copy_of(id)) else {
             let namesake = self.copy_image.topic(&source.topic);
             let may_stop = namesake.is_some_and(|topic| self.origins.get(&topic.id) != Some(&id.0));
             return Some(Lag {

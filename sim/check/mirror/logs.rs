@@ -121,6 +121,8 @@ impl Partition {
                 replica.last = self.ending_at(replica.last.filter(|_| start < end), end.0);
                 replica.start = start.0;
                 replica.position = 0;
+                // A crash may have come between a deletion and its event.
+                self.start = self.start.max(start.0);
             }
             Event::Appended { base, .. } => {
                 let batch = disk.with_volume(|volume| replica.read(volume, *base));

@@ -102,11 +102,13 @@ async fn finish_copying(scene: &Scene, env: &DynEnv) {
     scene.while_mirrored("status is not content", status).await;
 
     let compare = || async {
-        let mut differing = Vec::new();
+        let mut differing = Vec::<Verified>::new();
         let mut on_verified =
             |row: Verified| differing.extend(row.difference.is_some().then_some(row));
         verify(&clusters, &topics, &mut on_verified).await.map_err(|failed| failed.to_string())?;
 
+        differing
+            .retain(|row| !scene.checker.has_start_gone_back(&(row.topic.clone(), row.partition)));
         if !differing.is_empty() && !scene.checker.is_promoted() {
             Violation::new(Invariant::MirrorCatchesUp, format!("verify finds {differing:?}"))
                 .raise();
