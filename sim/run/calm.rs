@@ -83,6 +83,11 @@ impl<'a> CalmStretch<'a> {
             self.troubled_at = now;
         }
 
+        // A trim that has failed in an outage of the store must be repeated. The operator does that later.
+        if self.checker.has_gap_in_store() {
+            self.troubled_at = now;
+        }
+
         let mut parties = self.cluster_parties();
         parties.extend(running.into_iter().filter_map(|role| self.client_party(role)));
         self.progress.observe(now, parties)

@@ -6,7 +6,7 @@ use ottla::types::{Offset, TopicIdPartition};
 
 use super::config_of;
 use crate::check::objects::Key;
-use crate::check::state::StateChecker;
+use crate::check::state::{State, StateChecker};
 use crate::world::{World, id_of};
 
 struct Gap {
@@ -53,31 +53,44 @@ impl StateChecker {
             .insert(id);
     }
 
+    /// Whether a partition cannot serve its oldest records until an operator has trimmed it.
+    pub fn has_gap_in_store(&self) -> bool {
+        !gaps(&self.state.lock().unwrap()).is_empty()
+    }
+
     /// Those that the last call has seen, too.
     fn lasting_gaps(&self) -> Vec<Gap> {
         let state = &mut *self.state.lock().unwrap();
-        let image = state.metadata.image();
-        let stored = state.stored.as_mut().expect("the plan has a store");
-        let earlier = std::mem::take(&mut stored.gaps);
+        let mut found = gaps(state);
 
-        let mut lasting = Vec::new();
-        for (log, watched) in &state.logs {
-            let id = (log.topic, log.partition);
-            let local_start = watched.replica.start;
-            let leads = image
-                .partition(id.0, id.1)
-                .is_some_and(|partition| partition.leader == Some(id_of(log.node)));
-            let manifest = stored.manifests.get(&id);
-            let end = manifest.map_or(Offset(0), |manifest| manifest.end);
-            let revision = manifest.map_or(0, |manifest| manifest.revision);
-            let is_tiered = config_of(image, id.0).is_some_and(|config| config.is_tiered());
-            if leads && is_tiered && end < local_start {
-                stored.gaps.insert(id, revision);
-                if earlier.get(&id) == Some(&revision) {
-                    lasting.push(Gap { id, revision, local_start });
-                }
-            }
-        }
-        lasting
+        let stored = state.stored.as_mut().expect("the plan has a store");
+        let revisions = found.iter().map(|gap| (gap.id, gap.revision)).collect();
+        let earlier = std::mem::replace(&mut stored.gaps, revisions);
+
+        found.retain(|gap| earlier.get(&gap.id) == Some(&gap.revision));
+        found
     }
+}
+
+/// The tiered partitions whose manifest ends before their leader's log begins.
+fn gaps(state: &State) -> Vec<Gap> {
+    let Some(stored) = &state.stored else { return Vec::new() };
+    let image = state.metadata.image();
+
+    let mut gaps = Vec::new();
+    for (log, watched) in &state.logs {
+        let id = (log.topic, log.partition);
+        let local_start = watched.replica.start;
+        let leads = image
+            .partition(id.0, id.1)
+            .is_some_and(|partition| partition.leader == Some(id_of(log.node)));
+        let manifest = stored.manifests.get(&id);
+        let end = manifest.map_or(Offset(0), |manifest| manifest.end);
+        let revision = manifest.map_or(0, |manifest| manifest.revision);
+        let is_tiered = config_of(image, id.0).is_some_and(|config| config.is_tiered());
+        if leads && is_tiered && end < local_start {
+            gaps.push(Gap { id, revision, local_start });
+        }
+    }
+    gaps
 }
