@@ -6,19 +6,22 @@ use std::path::{Path, PathBuf};
 const READS: &str = "active_ids all_versions at between_brokers check check_sees_all \
     check_sees_all_topics credentials describe describe_open entry fenced_broker find find_all flaw \
     group_or_new implied_targets is_stale latest_versions level list may_remove_throttle measure \
-    metadata names of_entity of_group of_groups of_topics of_transactions open partitions plan \
-    policy problems read reports resolve resolve_with_subjects subjects take topic_of validate \
-    version versions with_imports with_quorum";
+    metadata names of_both of_copy of_entity of_group of_groups of_topics of_transactions open \
+    partitions plan policy problems read reports resolve resolve_with_subjects subjects take \
+    topic_of validate verify version versions with_imports with_quorum";
 
 /// These carry the requests of the others.
 const TRANSPORT: &str = "ask call call_each change join_all retry send sleep submit";
 const TRANSPORT_FILES: [&str; 4] = ["lib.rs", "coordinators.rs", "schemas.rs", "web.rs"];
 
 /// Methods, and steps of other operations, with the call in a workload that reaches them.
-const REACHED_BY: [(&str, &str); 13] = [
+const REACHED_BY: [(&str, &str); 16] = [
     ("hanging::abort", "Hanging::abort("),
     ("leaders::hold", "plan.follow("),
     ("options::alter_topics", "plan.start("),
+    ("promotion::execute", "promotion.execute("),
+    ("promotion::fail_over", ".fail_over("),
+    ("promotion::prepare", "Promotion::prepare("),
     ("reassignment::follow", "plan.follow("),
     ("reassignment::start", "plan.start("),
     ("throttle::remove_all", "reassignment::finish("),
@@ -42,7 +45,9 @@ fn sources(path: &Path) -> Vec<(PathBuf, String)> {
 #[test]
 fn each_operation_of_admin_that_changes_something_is_run_by_a_workload() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let workloads = String::from_iter(sources(root).into_iter().map(|(_, text)| text));
+    // The mirror's operator needs two clusters, so it is a part of that run.
+    let files = [sources(root), sources(&root.join("../run/mirror"))].concat();
+    let workloads = String::from_iter(files.into_iter().map(|(_, text)| text));
 
     let mut operations = Vec::new();
     for (path, text) in sources(&root.join("../../src/admin")) {
