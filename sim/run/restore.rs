@@ -427,6 +427,12 @@ async fn run_clients(
     let workload = Workload::new(plan.clone(), broker::addresses(plan), Box::new(harness));
     workload.on_restored();
     workload.remember_schema_ids(first);
+
+    // Nobody watches the coordinators of this cluster, so a short-lived id may expire at any time.
+    if Duration::from_millis(plan.transactional_ids_lifetime_ms()) < CLIENT_MAX {
+        workload.on_unjudged_deletion(u64::MAX);
+    }
+
     for role in plan
         .transactors
         .len()
