@@ -18,6 +18,8 @@ pub struct Surroundings {
     pub lost: usize,
     /// The files of the segments of its topics.
     pub segments: usize,
+    /// The transactions without a coordinator that an operator makes, and may fail to abort.
+    pub orphans: usize,
     pub fetch_sessions_max: usize,
     pub store_cache_bytes_max: usize,
 }
@@ -87,13 +89,17 @@ const RULES: &[(Idle, &[&str])] = &[
     // For each leader: up to four fetchers and two directories, with a twin for replicas that are behind.
     (AtMost(|node| 4 * 2 * 2 * (node.nodes - 1)), &["tasks{replica-fetcher}"]),
 
+    (AtMost(|node| node.orphans), &["server_replicamanager_partitionswithlatetransactionscount"]),
+    (LateAtMost(|node| if node.orphans > 0 { usize::MAX } else { 0 }), &[
+        "cluster_partition_laststableoffsetlag",
+    ]),
     (LateOne, &["disk_reserve_intact"]),
     (LateAtMost(|node| FILES_BESIDE + FILES_PER_SEGMENT * node.segments), &["open_files"]),
     (LateZero, &[
         "tasks{remove-log}", "tasks{remove-segments}", "trouble", "disk_impaired",
         "log_logcleanermanager_uncleanable", "object_store_failing",
         "server_brokertopicmetrics_remotecopylag", "share_",
-        "cluster_partition_laststableoffsetlag", "held_transactions{state=\"Ongoing\"}",
+        "held_transactions{state=\"Ongoing\"}",
         "consumergroup_members", "held_coordinator_requests{coordinator=\"group\"}",
     ]),
     // Empty groups stay with their offsets. No group stays in another state.

@@ -12,6 +12,7 @@ use crate::check::gauges::{Busy, Reading, Surroundings};
 use crate::disk::files_below;
 use crate::disk::volume::Volume;
 use crate::invariants::{Invariant, Violation};
+use crate::plan::operations::{Operation, PlannedOperation};
 use crate::plan::{DATA_DIR, LeakCheck, Plan, SECOND_DIR};
 use crate::world::World;
 
@@ -107,12 +108,16 @@ fn surroundings(world: &World, plan: &Plan, node: usize) -> Surroundings {
     let nodes = plan.nodes.len();
     let lost = world.network.accepted_from(node, 0..0);
     let must_time_out = plan.idle_ms_max() <= SHORT_IDLE_MS;
+    let makes_orphan = |planned: &&PlannedOperation| {
+        matches!(planned.operation, Operation::AbortHanging | Operation::AbortOrphan)
+    };
 
     Surroundings {
         nodes,
         peers: world.network.accepted_from(node, 0..nodes) - lost,
         lost: if must_time_out { 0 } else { lost },
         segments: world.disk(node).with_volume(count_segments),
+        orphans: plan.operations.iter().filter(makes_orphan).count(),
         fetch_sessions_max: plan.limit("max.incremental.fetch.session.cache.slots"),
         store_cache_bytes_max: plan.limit("object.store.cache.bytes"),
     }
