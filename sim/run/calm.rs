@@ -26,6 +26,9 @@ const CALL_MAX: Duration = Duration::from_millis(CALL_MS_MAX);
 /// The longest backoff of the simulated operator, and of a repair.
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
+/// After a timeout, a producer's retry may take a connection that a former process has closed.
+const PRODUCER_BACKOFF_MAX: Duration = Duration::from_secs(1);
+
 /// No member has a longer session, and no classic one a longer rebalance timeout.
 const MEMBER_TIMEOUTS: Duration = Duration::from_secs(6 + 3);
 
@@ -213,7 +216,8 @@ fn own_timeouts(plan: &Plan, role: Role) -> Option<Duration> {
     let own = match role {
         // A batch for a topic that was deleted is retried until its delivery times out.
         Role::Producer(index) if plan.is_deleted(plan.producers[index].topic) => return None,
-        Role::Producer(_) | Role::Consumer(_) => Duration::ZERO,
+        Role::Producer(_) => PRODUCER_BACKOFF_MAX,
+        Role::Consumer(_) => Duration::ZERO,
         Role::Member(_) | Role::ConsumerMember(_) => group,
         Role::Streams(index) if index < members => group,
         Role::Transactor(index) if plan.transactors[index].copies => group + transaction,
