@@ -32,9 +32,10 @@
 pub use {
     ottla_base::types,
     ottla_client::client,
-    ottla_config::{config, security},
+    ottla_config::config,
     ottla_protocol as protocol,
     ottla_schema::search,
+    ottla_security as security,
     ottla_server::{Cluster, ClusterBuilder, Error, Node, NodeBuilder},
 };
 
@@ -52,10 +53,10 @@ pub use {
     ottla_base::metrics,
     ottla_broker::{api, broker, coordination, queues},
     ottla_chaos as chaos,
-    ottla_client::delivery,
-    ottla_config::metadata,
     ottla_controller::{controller, quorum},
     ottla_coordinator as coordinator,
+    ottla_coordinator::delivery,
+    ottla_metadata as metadata,
     ottla_schema::schema,
     ottla_server::{http, run_node, run_supervised_node, server},
     ottla_storage::{directory, log, partition, remote, storage},

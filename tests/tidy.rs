@@ -17,9 +17,7 @@ type Layers = &'static [&'static [&'static str]];
 /// The layers inside each crate that has several. Cargo holds the order of the crates.
 const LAYERS: &[(&str, Layers)] = &[
     ("src/base", &[&["types", "metrics", "logging"], &["env"]]),
-    ("src/config", &[&["config"], &["security"], &["metadata"]]),
     ("src/schema", &[&["schema"], &["search"]]),
-    ("src/client", &[&["delivery"], &["client"]]),
     ("src/storage", &[&["log"], &["directory", "remote"], &["partition"], &["storage"]]),
     ("src/controller", &[&["quorum"], &["controller"]]),
     (

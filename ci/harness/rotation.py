@@ -34,9 +34,9 @@ CLIENT_SUITES = ["franz-go", "kafka-python", "librdkafka", "librdkafka-kip848"]
 ROOT_CRATE = "ottla"
 # For each folder of ci/, the crates whose mistakes it is most likely to show. "suites" has the clients' own tests.
 CRATES = {
-    "clients": {"base", "broker", "controller", "coordinator", "protocol", "storage"},
+    "clients": {"base", "broker", "controller", "coordinator", "metadata", "protocol", "storage"},
     "console": {"admin", "server"},
-    "differential": {"broker", "config", "controller", "coordinator", "protocol"},
+    "differential": {"broker", "config", "controller", "coordinator", "metadata", "protocol"},
     "engines": {"broker", "coordinator"},
     "mirror": {"admin", "broker", "client", "storage", "tools"},
     "operations": {"admin", "base", "broker", "cli", "client", "config", "controller", "os", "server", "storage", "tools"},
@@ -44,11 +44,11 @@ CRATES = {
     "programs": {ROOT_CRATE, "chaos"},
     "queues": {"client", "coordinator", "tools"},
     "schemas": {"schema"},
-    "security": {"config", "os", "server"},
+    "security": {"config", "metadata", "os", "security", "server"},
     # The testkit is in no binary, so any suite would do for it.
     "store": {"os", "storage", "testkit"},
     "suites": {"broker", "coordinator", "protocol"},
-    "upgrade": {ROOT_CRATE, "cli", "config", "controller", "storage"},
+    "upgrade": {ROOT_CRATE, "cli", "config", "controller", "metadata", "storage"},
 }
 
 

@@ -1,13 +1,13 @@
 //! What a peer sends before it has logged in, and the files that hold secrets.
 
-use ottla_config::security::sasl::bearer::Offer;
-use ottla_config::security::sasl::jaas::{JaasFile, Module};
-use ottla_config::security::sasl::jwt::{Expected, Jwt, KeySet};
-use ottla_config::security::sasl::plain::Accounts;
-use ottla_config::security::sasl::scram::{self, ClientFirst, Hash, Keys};
-use ottla_config::security::sasl::scram_argument;
-use ottla_config::security::tls::rules::MappingRules;
-use ottla_config::security::tls::store::{Passwords, Store};
+use ottla_security::sasl::bearer::Offer;
+use ottla_security::sasl::jaas::{JaasFile, Module};
+use ottla_security::sasl::jwt::{Expected, Jwt, KeySet};
+use ottla_security::sasl::plain::Accounts;
+use ottla_security::sasl::scram::{self, ClientFirst, Hash, Keys};
+use ottla_security::sasl::scram_argument;
+use ottla_security::tls::rules::MappingRules;
+use ottla_security::tls::store::{Passwords, Store};
 
 const JKS_MAGIC: [u8; 4] = [0xfe, 0xed, 0xfe, 0xed];
 

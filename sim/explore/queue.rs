@@ -12,13 +12,13 @@ use ottla::coordinator::runtime::{
 };
 use ottla::coordinator::share::state::Epochs;
 use ottla::coordinator::share::{ShareContext, ShareKey, ShareStateConfig, ShareStates};
-use ottla::delivery::acknowledgement::AcknowledgeType::{self, Accept, Reject, Release};
 use ottla::delivery::acknowledgement::Acknowledgement;
 use ottla::delivery::stored::{ACKNOWLEDGED, ARCHIVED, StoredState};
 use ottla::delivery::window::acquire::{Acquired, Demand, LogBatch};
 use ottla::delivery::window::{Rules, Window, WriteId};
 use ottla::env::probe::ShareEvent;
 use ottla::log::txn_marker::TxnMarker;
+use ottla::protocol::acknowledge::AcknowledgeType::{self, Accept, Reject, Release};
 use ottla::protocol::wire::Text;
 use ottla::queues::share_partitions::probes;
 use ottla::types::{Instant, Offset, TopicId};

@@ -34,9 +34,11 @@ use std::time::Duration;
 
 use ottla_base::{env, types};
 use ottla_client::client;
-use ottla_config::{config, metadata, security};
+use ottla_config::config;
+use ottla_metadata as metadata;
 use ottla_protocol as protocol;
 use ottla_schema::schema;
+use ottla_security as security;
 
 use crate::client::any_request::{AnyRequest, AnyResponse};
 use crate::client::retry::Backoff;

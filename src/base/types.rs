@@ -14,6 +14,8 @@ pub mod address;
 #[doc(hidden)]
 pub mod bound;
 #[doc(hidden)]
+pub mod client_key;
+#[doc(hidden)]
 pub mod cold;
 #[doc(hidden)]
 pub mod csv_field;

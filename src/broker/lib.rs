@@ -101,12 +101,14 @@
 
 use ottla_admin as admin;
 use ottla_base::{env, metrics, types};
-use ottla_client::{client, delivery};
-use ottla_config::{config, metadata, security};
+use ottla_client::client;
+use ottla_config::config;
 use ottla_controller::{controller, quorum};
-use ottla_coordinator as coordinator;
+use ottla_coordinator::{self as coordinator, delivery};
+use ottla_metadata as metadata;
 use ottla_protocol as protocol;
 use ottla_schema::{schema, search};
+use ottla_security as security;
 use ottla_storage::{directory, log, partition, remote, storage};
 
 pub mod api;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use ottla_config::security::sasl::scram::{Challenge, ClientFirst, Hash, ITERATIONS, Keys};
+use ottla_security::sasl::scram::{Challenge, ClientFirst, Hash, ITERATIONS, Keys};
 
 use super::rewrite::encode;
 use crate::protocol::api::ApiKey;

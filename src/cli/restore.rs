@@ -11,7 +11,7 @@ use ottla_base::types::NodeId;
 use ottla_base::types::cold::ColdCollect;
 use ottla_config::config::builder::StartupConfig;
 use ottla_config::config::store::RETENTION_PAUSED;
-use ottla_config::metadata::topic::Topic;
+use ottla_metadata::topic::Topic;
 use ottla_os::TokioEnv;
 use ottla_server::server::format::FirstVoters;
 use ottla_server::server::restore::choice::{Wanted, name_of};

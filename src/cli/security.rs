@@ -16,7 +16,7 @@ use ottla_base::types::address::format_address;
 use ottla_config::config::authorizer::STANDARD_AUTHORIZER;
 use ottla_config::config::encoding;
 use ottla_config::config::listener::parse_address;
-use ottla_config::security::sasl::scram::{self, Hash};
+use ottla_security::sasl::scram::{self, Hash};
 
 use self::authority::Authority;
 use self::members::{Members, Quorum};

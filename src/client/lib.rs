@@ -1,4 +1,4 @@
-//! A Kafka client, and the rules by which records are delivered to share groups.
+//! A Kafka client.
 //!
 //! The client is a part of the broker: the quorum, the controller and replication call other nodes
 //! with it. It also serves the command line, the simulator, and programs that embed Ottla. Those
@@ -9,8 +9,6 @@
 //! - Each call has a time limit. A call that fails or is dropped closes its connection, so no later
 //!   call reads its response.
 //! - `Client::call` sends once, because only the caller knows whether a request is safe to repeat.
-//! - In `delivery` no change is rolled back, and writes merge in any order. The start offset passes
-//!   no record that waits for its dead letter.
 //!
 //! # The way through the files
 //!
@@ -19,9 +17,6 @@
 //! 2. `client/producer`, `client/consumer`, `client/group`, `client/queue` and `client/admin` build
 //!    on that.
 //! 3. Nodes call each other through `client/pool`, and forward requests in a `client/envelope`.
-//! 4. `delivery/window` has the locks and the delivery counts of one share group in one partition,
-//!    and `delivery/stored` what is durable of them. Both are pure; the broker's `queues` drives
-//!    them.
 //!
 //! # Example
 //!
@@ -43,11 +38,11 @@
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 
 use ottla_base::{env, metrics, types};
-use ottla_config::{config, security};
+use ottla_config::config;
 use ottla_protocol as protocol;
+use ottla_security as security;
 
 pub mod client;
-pub mod delivery;
 
 /// What the log targets of this crate begin with.
 const LOG_ROOT: &str = "ottla";

@@ -80,8 +80,10 @@
 
 use ottla_base::{env, metrics, types};
 use ottla_client::client;
-use ottla_config::{config, metadata, security};
+use ottla_config::config;
+use ottla_metadata as metadata;
 use ottla_protocol as protocol;
+use ottla_security as security;
 use ottla_storage::{directory, log};
 
 pub mod controller;

@@ -13,6 +13,8 @@
 //! - Outside of share groups, a partition or an active task goes to another member only when the
 //!   last one has said that it gave it up, or is gone.
 //! - The id of a schema is given out once.
+//! - In `delivery` no change is rolled back, and writes merge in any order. The start offset passes
+//!   no record that waits for its dead letter.
 //!
 //! # The ways through the files
 //!
@@ -28,6 +30,12 @@
 //! their epochs, targets, reconciliation and rollback. `broker/group_jobs` assigns for large groups
 //! on other threads, and `queues/share_groups` has the state of a share group initialized and
 //! deleted.
+//!
+//! ## A record of a share group
+//!
+//! `delivery/window` has the locks and the delivery counts of one share group in one partition, and
+//! `delivery/stored` what is durable of them. Both are pure. The broker's `queues` drives the
+//! window on the partition's leader, and `share` keeps what is stored.
 //!
 //! ## A transaction
 //!
@@ -45,14 +53,16 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 
-use ottla_admin as admin;
 use ottla_base::{env, types};
-use ottla_client::{client, delivery};
-use ottla_config::{config, metadata, security};
+use ottla_client::client;
+use ottla_config::config;
+use ottla_metadata as metadata;
 use ottla_protocol as protocol;
 use ottla_schema::schema;
+use ottla_security as security;
 use ottla_storage::{log, partition};
 
+pub mod delivery;
 pub mod driver;
 mod error_codes;
 pub mod group;

@@ -45,6 +45,8 @@
 
 use ottla_base::types;
 
+#[doc(hidden)]
+pub mod acknowledge;
 pub mod api;
 mod conversions;
 pub mod error;

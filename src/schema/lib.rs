@@ -40,8 +40,9 @@
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 
 use ottla_base::types;
-use ottla_config::{config, security};
+use ottla_config::config;
 use ottla_protocol as protocol;
+use ottla_security as security;
 
 pub mod schema;
 pub mod search;

@@ -105,7 +105,8 @@
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 
 use ottla_base::{env, metrics, types};
-use ottla_config::{config, metadata};
+use ottla_config::config;
+use ottla_metadata as metadata;
 use ottla_protocol as protocol;
 
 pub mod directory;

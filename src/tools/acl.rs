@@ -5,12 +5,12 @@ use std::net::IpAddr;
 use clap::{Args, Subcommand};
 use ottla_admin::acls::{self, ShownPolicy};
 use ottla_base::types::Uuid;
-use ottla_config::metadata::acls::{Acls, Subject};
-use ottla_config::metadata::authorizer::Verdict;
-use ottla_config::security::acl::{
+use ottla_metadata::acls::{Acls, Subject};
+use ottla_metadata::authorizer::Verdict;
+use ottla_security::acl::{
     Acl, AclFilter, CLUSTER_NAME, Operation, PatternType, Permission, ResourceType, WILDCARD,
 };
-use ottla_config::security::principal::Principal;
+use ottla_security::principal::Principal;
 use serde::Serialize;
 
 use super::escape::quoted;
@@ -250,7 +250,7 @@ async fn add(
     let principal =
         selection.principal().ok_or_else(|| usage("say whose ACL it is: --user NAME"))?;
     let host = selection.host.as_deref().unwrap_or(WILDCARD);
-    if host != WILDCARD && ottla_config::security::acl::AddressRange::parse(host).is_none() {
+    if host != WILDCARD && ottla_security::acl::AddressRange::parse(host).is_none() {
         return Err(usage("--host takes an address or a range; a host name would match nobody"));
     }
     let mut acls = Vec::new();

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use ottla_config::config::properties::Property;
 use ottla_config::config::variable::VariableError;
 use ottla_config::config::{encoding, properties, variable};
-use ottla_config::security::sasl::jaas::JaasFile;
+use ottla_security::sasl::jaas::JaasFile;
 
 use self::merge::canonical;
 use super::failure::Failure;

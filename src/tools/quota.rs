@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use ottla_admin::quotas;
 use ottla_base::types::cold::ColdSort;
 use ottla_config::config::unit::Unit;
-use ottla_config::metadata::quotas::{CLIENT_ID, IP, QuotaEntity, QuotaKind, USER};
+use ottla_metadata::quotas::{CLIENT_ID, IP, QuotaEntity, QuotaKind, USER};
 use serde::Serialize;
 use serde_json::Value;
 

@@ -4,8 +4,8 @@ use std::io::Read;
 
 use clap::{Args, Subcommand};
 use ottla_admin::users::{self, Password};
-use ottla_config::security::sasl::scram::{self, Hash};
-use ottla_config::security::secret::Secret;
+use ottla_security::sasl::scram::{self, Hash};
+use ottla_security::secret::Secret;
 use serde::Serialize;
 
 use super::escape::quoted;

@@ -14,10 +14,11 @@ const IN_A_NODE: &[&str] = &[
     "src/client/client/connection",
     "src/client/client/failover",
     "src/client/client/pool",
-    "src/client/delivery",
     "src/config",
     "src/controller",
     "src/coordinator",
+    "src/metadata",
+    "src/security",
     "src/server",
     "src/storage",
 ];

@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::admin::groups::lag::beginnings::{ClientKey, Reader};
+use crate::admin::groups::lag::beginnings::Reader;
 use crate::api::RequestContext;
 use crate::api::error::versions;
 use crate::env::Env;
@@ -29,6 +29,7 @@ use crate::protocol::messages::list_offsets_response::{
 use crate::protocol::wire::Text;
 use crate::security::acl::Operation;
 use crate::to_code::ToCode;
+use crate::types::client_key::ClientKey;
 use crate::types::{Instant, LeaderEpoch};
 
 const LATEST: i64 = -1;

@@ -3,9 +3,9 @@
 use std::error::Error;
 use std::path::{Path, PathBuf};
 
-use ottla_config::metadata::image::{MetadataImage, Provenance};
-use ottla_config::metadata::replay::Replay;
 use ottla_controller::quorum::snapshot::SnapshotId;
+use ottla_metadata::image::{MetadataImage, Provenance};
+use ottla_metadata::replay::Replay;
 use ottla_protocol::records::batch::BatchError;
 
 use super::segment::{self, Entry, Reader};

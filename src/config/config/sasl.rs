@@ -7,7 +7,8 @@ use super::option::{Opt, at_least};
 #[doc(hidden)]
 pub const JAAS_FILE: &str = "java.security.auth.login.config";
 
-pub(crate) const FIRST_USERS: &str = "initial.scram.users";
+#[doc(hidden)]
+pub const FIRST_USERS: &str = "initial.scram.users";
 pub(crate) const HTTP_CLIENT_LISTENER: &str = "http.client.listener";
 
 const fn option(name: &'static str, kind: Kind, default: &'static str, doc: &'static str) -> Opt {

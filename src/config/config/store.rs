@@ -35,7 +35,8 @@ pub(super) const THIN_AFTER_MS: Opt = Opt::new("backup.thin.after.ms", Kind::Lon
 pub(super) const THIN_INTERVAL_MS: Opt = Opt::new("backup.thin.interval.ms", Kind::Long, "3600000")
     .range(at_least(1000))
     .doc("Where restore points are thinned out, the first one of each such interval stays.");
-pub(crate) const EXCLUDED_TOPICS: Opt = Opt::new("backup.exclude.topics", Kind::String, "null")
+#[doc(hidden)]
+pub const EXCLUDED_TOPICS: Opt = Opt::new("backup.exclude.topics", Kind::String, "null")
     .verify(check_patterns)
     .dynamic(Dynamic::ClusterWide)
     .doc("The topics whose records the backup leaves out, with commas between them. A name may have one *. Set it for all brokers, at run time.");

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::admin::groups::lag::beginnings::ClientKey;
 use crate::client::group::assignor::decode_assignment;
 use crate::client::group::tasks::Inputs;
 use crate::group::classic::{CONSUMER, State};
@@ -18,6 +17,7 @@ use crate::protocol::messages::list_groups_response::ListedGroup;
 use crate::protocol::wire::Text;
 use crate::runtime::WriteError;
 use crate::types::TopicIdPartition;
+use crate::types::client_key::ClientKey;
 
 /// The state in descriptions of groups that do not exist.
 const DEAD: &str = "Dead";

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use ottla_config::security::sasl::jaas::{JaasFile, Module};
+use ottla_security::sasl::jaas::{JaasFile, Module};
 
 use super::{JAAS_FILE, SERVERS};
 use crate::registry::properties::{BASIC_SOURCE, BEARER_SOURCE, TOKEN, USER_INFO};
@@ -128,7 +128,7 @@ fn replaced_by(later: &Properties) -> Vec<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use ottla_config::security::sasl::credentials::{Credentials, TokenSource};
+    use ottla_security::sasl::credentials::{Credentials, TokenSource};
 
     use super::*;
 

@@ -6,10 +6,10 @@ use std::{fmt, io};
 use clap::{ArgGroup, ArgMatches, Args};
 use ottla_admin::{Admin, acls};
 use ottla_base::types::cold::ColdCollect;
-use ottla_config::security::acl::{
+use ottla_protocol::wire::Text;
+use ottla_security::acl::{
     AclFilter, CLUSTER_NAME, Operation, PatternType, Permission, ResourceType,
 };
-use ottla_protocol::wire::Text;
 
 use self::names::{Entry, Pattern};
 use super::connection::{AdminFlags, wait_until_shown};

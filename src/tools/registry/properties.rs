@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ottla_admin::schemas::web::{Access, basic_authorization};
-use ottla_config::security::secret::Secret;
+use ottla_security::secret::Secret;
 
 use crate::escape::quoted;
 use crate::failure::Failure;

@@ -10,15 +10,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::types::client_key::ClientKey;
 use crate::types::{Instant, TopicIdPartition};
 
 /// An answer is kept for one or two periods, in which a scrape fetches it. A period also ends when it is full.
 const PERIOD: Duration = Duration::from_secs(300);
 const PERIOD_ANSWERS_MAX: usize = 10_000;
-
-/// A checksum, so that a long client id takes no memory. Brokers send it to each other.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct ClientKey(u32);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Reader {
@@ -31,14 +28,6 @@ pub struct Beginnings {
     current: BTreeMap<Reader, i64>,
     previous: BTreeMap<Reader, i64>,
     period_start: Instant,
-}
-
-impl ClientKey {
-    /// `host` is an IP address, which a group writes as `/10.0.0.7`.
-    pub fn new(host: &str, client_id: &str) -> ClientKey {
-        let host = crc32c::crc32c(host.trim_start_matches('/').as_bytes());
-        ClientKey(crc32c::crc32c_append(crc32c::crc32c_append(host, b" "), client_id.as_bytes()))
-    }
 }
 
 impl Beginnings {

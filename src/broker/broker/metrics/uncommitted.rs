@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::admin::groups::lag::beginnings::{ClientKey, Reader};
+use crate::admin::groups::lag::beginnings::Reader;
 use crate::admin::join_all;
 use crate::broker::Broker;
 use crate::env::Env;
@@ -13,6 +13,7 @@ use crate::env::clock::Clock;
 use crate::env::erased::Boxed;
 use crate::peers::peer_call::{PeerCall, PeerReply};
 use crate::protocol::wire::Text;
+use crate::types::client_key::ClientKey;
 use crate::types::{NodeId, TopicIdPartition};
 
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(1);

@@ -2,7 +2,7 @@
 
 use ottla_admin::groups::description;
 use ottla_admin::{Error, check, cluster, groups, only, quotas, transactions};
-use ottla_config::metadata::quotas::QuotaEntity;
+use ottla_metadata::quotas::QuotaEntity;
 use ottla_protocol::messages::alter_partition_reassignments_request::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };

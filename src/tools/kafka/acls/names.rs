@@ -3,10 +3,10 @@
 use std::fmt;
 
 use ottla_admin::acls::ALL;
-use ottla_config::security::acl::{
+use ottla_protocol::wire::Text;
+use ottla_security::acl::{
     Acl, AclFilter, CLUSTER_NAME, Operation, PatternType, Permission, ResourceType,
 };
-use ottla_protocol::wire::Text;
 
 use crate::kafka::error::{Error, fail};
 use crate::kafka::{join, plain};

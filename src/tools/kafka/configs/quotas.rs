@@ -2,7 +2,7 @@
 
 use ottla_admin::{Admin, quotas};
 use ottla_base::types::cold::ColdSort;
-use ottla_config::metadata::quotas::QuotaEntity;
+use ottla_metadata::quotas::QuotaEntity;
 
 use super::{Changes, Entity, Kind, Name};
 use crate::escape::quoted;

@@ -2,8 +2,8 @@
 
 use ottla_admin::Admin;
 use ottla_admin::users::{self, Password};
-use ottla_config::security::sasl::scram::{Hash, ITERATIONS, random_text};
-use ottla_config::security::secret::Secret;
+use ottla_security::sasl::scram::{Hash, ITERATIONS, random_text};
+use ottla_security::secret::Secret;
 
 use super::{Changes, Entity, Kind, Name};
 use crate::kafka::connection::wait_until_shown;
