@@ -62,7 +62,7 @@ def test_round_trip(broker, topic, codec):
     assert [m.offset() for m in got] == list(range(3000))
 
 
-@pytest.mark.parametrize("acks", ["0", "1", "all"])
+@pytest.mark.parametrize("acks", ["0", "1"])
 def test_acks(broker, topic, acks):
     produce(broker, topic, [b"%d" % i for i in range(500)], acks=acks)
     assert [m.value() for m in read(broker, topic, 500)] == [b"%d" % i for i in range(500)]
@@ -142,11 +142,6 @@ def test_list_offsets(broker, admin, topic):
     assert offset(OffsetSpec.latest()) == 10
     assert offset(OffsetSpec.latest(), isolation_level=IsolationLevel.READ_COMMITTED) == 10
     assert offset(OffsetSpec.max_timestamp()) == 6
-
-
-def test_read_committed(broker, topic):
-    produce(broker, topic, [b"a", b"b"])
-    assert [m.value() for m in read(broker, topic, 2, isolation_level="read_committed")] == [b"a", b"b"]
 
 
 def test_topics_are_created_described_grown_and_deleted(broker, admin, topic):

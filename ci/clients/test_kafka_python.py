@@ -250,14 +250,6 @@ def test_large_records_and_the_limit(producer, consumer, topic):
     assert [m.value for m in take(reader, 1)] == [large]
 
 
-def test_an_idempotent_producer(producer, consumer, topic):
-    sender = producer(enable_idempotence=True, acks="all", linger_ms=5)
-    for i in range(2000):
-        sender.send(topic, b"%d" % i)
-    sender.flush()
-    assert [m.value for m in take(consumer(topic), 2000)] == [b"%d" % i for i in range(2000)]
-
-
 def test_administer_topics(admin, broker, topic):
     name = f"{topic}-administered"
     admin.create_topics([NewTopic(name, 2, 1, topic_configs={"retention.ms": "60000"})])

@@ -122,7 +122,14 @@ def repeated(call, *arguments):
         time.sleep(0.2)
 
 
-@pytest.mark.parametrize("kind", SAMPLES)
+@pytest.mark.parametrize(
+    ("clients", "kind"),
+    [
+        *(("without-go", kind) for kind in ("avro-reference", "json-reference", "protobuf-second-message")),
+        *(("with-go", kind) for kind in SAMPLES),
+    ],
+    indirect=["clients"],
+)
 def test_clients_and_commands_read_each_others_records(cluster, clients, kind):
     topic = new_topic(cluster, SAMPLES[kind])
     names = [name for name in CLIENTS[topic.sample.format] if name in clients]
