@@ -58,6 +58,11 @@ pub struct FileSlice<E: Env> {
     pub aborted_txns: Vec<AbortedTxn>,
     /// The slice is in a closed segment, and a later segment has more records.
     pub has_more: bool,
+}
+
+/// What a lookup has found. Users may build a `FileSlice`, so that struct cannot get further fields.
+pub(crate) struct FoundSlice<E: Env> {
+    pub slice: FileSlice<E>,
     /// The offset behind the first batch, if that is a filler of a mirror, and the reader may go on there.
     pub after_filler: Option<Offset>,
 }
@@ -172,15 +177,7 @@ impl<F: Clone> ActiveSegmentView<F> {
 impl<E: Env> FileSlice<E> {
     pub fn empty() -> FileSlice<E> {
         let (at, len, available) = (0, 0, 0);
-        FileSlice {
-            file: None,
-            at,
-            len,
-            available,
-            aborted_txns: Vec::new(),
-            has_more: false,
-            after_filler: None,
-        }
+        FileSlice { file: None, at, len, available, aborted_txns: Vec::new(), has_more: false }
     }
 }
 
@@ -237,15 +234,7 @@ impl<E: Env> ReadPlan<E> {
                 let len = request.cut(from_at, first_end.unwrap_or(limit_at), limit_at);
                 let (file, at) = ((len > 0).then(|| log.clone()), u64::from(from_at));
                 let (aborted_txns, has_more) = (Vec::new(), false);
-                let slice = FileSlice {
-                    file,
-                    at,
-                    len,
-                    available,
-                    aborted_txns,
-                    has_more,
-                    after_filler: None,
-                };
+                let slice = FileSlice { file, at, len, available, aborted_txns, has_more };
                 return ReadPlan::Ready(slice);
             }
         }
@@ -282,23 +271,28 @@ impl<E: Env> ReadPlan<E> {
 impl<E: Env> IndexLookup<E> {
     /// Finds the slice with the index. `SegmentMissing` if the segment was deleted meanwhile.
     pub async fn resolve(&self) -> Result<FileSlice<E>, ReadError> {
+        Ok(self.search().await?.slice)
+    }
+
+    /// As `resolve`, and also says whether the slice begins with a filler.
+    pub(crate) async fn search(&self) -> Result<FoundSlice<E>, ReadError> {
         let mut from = self.request.from;
         while from < self.request.limit {
             let part = self.view.segment_for(from);
             let known = if part.is_active { self.from_position } else { None };
-            if let Some(mut slice) = self.find(&part, from, known).await? {
-                if self.request.include_aborted_txns && slice.len > 0 {
-                    slice.aborted_txns = Box::pin(self.aborted(&part, &slice)).await?;
+            if let Some(mut found) = self.find(&part, from, known).await? {
+                if self.request.include_aborted_txns && found.slice.len > 0 {
+                    found.slice.aborted_txns = Box::pin(self.aborted(&part, &found.slice)).await?;
                 }
-                return Ok(slice);
+                return Ok(found);
             }
             // After compaction a segment may end before the next one begins.
             from = part.end;
         }
-        Ok(FileSlice::empty())
+        Ok(FoundSlice { slice: FileSlice::empty(), after_filler: None })
     }
 
-    /// To be asked after `resolve`.
+    /// To be asked after `search`.
     pub(crate) fn index_fault(&self) -> Option<IndexFault> {
         self.view.index_fault.get().copied()
     }
@@ -308,7 +302,7 @@ impl<E: Env> IndexLookup<E> {
         part: &SegmentView,
         from: Offset,
         known: Option<u32>,
-    ) -> Result<Option<FileSlice<E>>, ReadError> {
+    ) -> Result<Option<FoundSlice<E>>, ReadError> {
         let view = &self.view;
         let (log, size) = view.open_log(part)?;
         let (at, first) = match known {
@@ -346,15 +340,8 @@ impl<E: Env> IndexLookup<E> {
         let len = self.request.cut(narrow(at), narrow(first_end), narrow(limit_at));
         let (file, available) = ((len > 0).then_some(log), narrow(limit_at - at));
         let has_more = !part.is_active && self.request.limit > part.end;
-        Ok(Some(FileSlice {
-            file,
-            at,
-            len,
-            available,
-            aborted_txns: Vec::new(),
-            has_more,
-            after_filler,
-        }))
+        let slice = FileSlice { file, at, len, available, aborted_txns: Vec::new(), has_more };
+        Ok(Some(FoundSlice { slice, after_filler }))
     }
 
     /// The aborted transactions that overlap the slice. Some may begin between its end and the next

@@ -14,7 +14,7 @@ use crate::env::disk::File;
 use crate::env::erased::DynEnv;
 use crate::env::{Branches, Env};
 use crate::log::epochs::EpochEndOffset;
-use crate::log::read::{FileSlice, OffsetOutOfRange, ReadError, ReadPlan, ReadRequest};
+use crate::log::read::{FileSlice, FoundSlice, OffsetOutOfRange, ReadError, ReadPlan, ReadRequest};
 use crate::partition::corruption::cut_before_hole;
 use crate::partition::replica::LeadershipError;
 use crate::partition::{Partition, State, Unavailable};
@@ -63,6 +63,8 @@ pub struct FoundRecords {
     /// Its plan is spent.
     pub log: LogReadInfo,
     pub slice: FileSlice<DynEnv>,
+    /// Where the reader may go on, if the slice begins with a mirror's filler.
+    pub after_filler: Option<Offset>,
 }
 
 #[derive(Clone, Debug, thiserror::Error)]
@@ -127,12 +129,13 @@ impl Partition {
             };
             let lookup = match mem::replace(&mut log.plan, ReadPlan::Ready(FileSlice::empty())) {
                 ReadPlan::Ready(slice) => {
-                    return Ok(FoundRecords { log, slice: cut_before_hole(slice, readable_end) });
+                    let slice = cut_before_hole(slice, readable_end);
+                    return Ok(FoundRecords { log, slice, after_filler: None });
                 }
                 ReadPlan::Lookup(lookup) => lookup,
             };
 
-            let found = lookup.resolve().await;
+            let found = lookup.search().await;
             if let Err(error) = &found {
                 self.wait_for_replacement().await;
                 if Box::pin(self.repair_index_after(error)).await {
@@ -140,12 +143,13 @@ impl Partition {
                 }
             }
             if !self.is_lookup_outdated(replacements) {
-                let slice =
+                let FoundSlice { slice, after_filler } =
                     found.map_err(|error| self.on_read_error(params.fetch_offset, &error))?;
                 if let Some(fault) = lookup.index_fault() {
                     self.report_index_fault(fault, version);
                 }
-                return Ok(FoundRecords { log, slice: cut_before_hole(slice, readable_end) });
+                let slice = cut_before_hole(slice, readable_end);
+                return Ok(FoundRecords { log, slice, after_filler });
             }
         }
     }

@@ -533,10 +533,10 @@ async fn read(
     // or whose next batch does not fit. So consumers get the gap that the mirror's source had.
     let mut params = *requested;
     let mut passed = 0;
-    let FoundRecords { log, slice } = loop {
+    let FoundRecords { log, slice, .. } = loop {
         let found = partition.find_records(&params).await?;
         let may_pass = !params.from_follower && passed < FILLERS_PASSED_MAX;
-        let Some(next) = found.slice.after_filler.filter(|_| may_pass) else { break found };
+        let Some(next) = found.after_filler.filter(|_| may_pass) else { break found };
         params.fetch_offset = next;
         params.last_fetched_epoch = None;
         passed += 1;

@@ -127,7 +127,7 @@ impl SharePartition {
         let unreadable = |error| failed(partition.on_read_error(from, &error));
         let read_committed = options.config.read_committed;
         let params = FetchParams { bytes_max, at_least_one, read_committed, ..self.params(from) };
-        let FoundRecords { log, slice } = match partition.find_records(&params).await {
+        let FoundRecords { log, slice, .. } = match partition.find_records(&params).await {
             Err(FetchError::Tiered(log)) => {
                 return self.fetch_tiered(wanted, read, &log, &params).await;
             }
