@@ -1,4 +1,5 @@
-//! What peers can make a node spend at one time, and the share of each. `docs/limits.md` has the same list.
+//! What peers can make a node spend at one time, and the share of each.
+//! `docs/limits.md` and decision 0010 list these limits for users.
 //!
 //! A peer first waits for its own share, and only then in the common queue. So however much one peer asks for, no
 //! more than its share is ahead of anybody else.
