@@ -33,6 +33,7 @@ use crate::protocol::messages::fetch_response::{
     PartitionData,
 };
 use crate::protocol::wire::{Records, Text};
+use crate::replication::replica_fetchers::ACCEPTS_DURABLE_ENDS;
 use crate::security::acl::Operation;
 use crate::to_code::ToCode;
 use crate::types::{NodeId, TopicId};
@@ -191,13 +192,20 @@ impl ResponseBuilder<'_> {
         let code = error::versions::for_version(ApiKey::Fetch, self.ctx.version, served.error);
         let PartitionRead { at, origin, .. } = served;
         let slice = served.file.map(|file| FileSlice { file, at, len: served.len.into(), origin });
+
+        let accepts_unsynced = self.is_follower && served.len > 0;
+        let epoch_start_offset = match served.epoch_start {
+            Some(start) => start.0,
+            None if accepts_unsynced => ACCEPTS_DURABLE_ENDS,
+            None => -1,
+        };
+
         let mut data = PartitionData {
             partition_index: key.partition,
             error_code: code.code(),
             high_watermark: served.high_watermark.0,
-            epoch_start_offset: served.epoch_start.map_or(-1, |start| start.0),
-            accepts_unsynced: self.is_follower && served.len > 0,
-            accepts_durable_ends: self.is_follower && served.len > 0,
+            epoch_start_offset,
+            accepts_unsynced,
             last_stable_offset: served.last_stable.0,
             log_start_offset: served.log_start.0,
             records: Some(served.downloaded.map_or_else(|| self.records(slice), Records::Bytes)),

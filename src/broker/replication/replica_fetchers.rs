@@ -20,7 +20,9 @@ use tokio::sync::Notify;
 
 use self::failures::FailedPartitions;
 use self::fetcher_id::{FetcherId, Progress, fetchers_by_default};
-use self::response::{large_partitions, leader_offsets, partitions_of, record_bytes};
+use self::response::{
+    accepts_durable_ends, large_partitions, leader_offsets, partitions_of, record_bytes,
+};
 use self::session::FollowerSession;
 use self::syncing::{Acknowledgements, Ahead, Backlog, LogEnds, Round};
 use crate::client::CallError;
@@ -54,6 +56,11 @@ mod fetcher_id;
 mod response;
 mod session;
 mod syncing;
+
+/// As a response's `epoch_start_offset`, this says that the leader takes acknowledgements while a
+/// fetch waits. Earlier releases read any negative offset as none. A field of its own would break
+/// the programs that build the public struct of the response.
+pub(crate) const ACCEPTS_DURABLE_ENDS: i64 = -2;
 
 const LOG_TARGET: &str = "ottla::broker::replica_fetchers";
 
@@ -500,8 +507,7 @@ impl ReplicaFetchers {
         let error = match self.send_fetch(leader, followed, &request, &fetching, ahead).await {
             Ok(response) if response.error_code == 0 => {
                 self.cluster.on_heard(leader_id);
-                session.accepts_durable_ends |=
-                    partitions_of(&response).any(|data| data.accepts_durable_ends);
+                session.accepts_durable_ends |= partitions_of(&response).any(accepts_durable_ends);
                 session.first_epoch = self.cluster.env.first_value(Counter::SessionEpoch) as i32;
                 session.on_response(response.session_id);
                 let bytes = partitions_of(&response).map(record_bytes).sum();

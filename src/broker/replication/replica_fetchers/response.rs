@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::METADATA_BACKOFF;
 use super::session::LeaderOffsets;
+use super::{ACCEPTS_DURABLE_ENDS, METADATA_BACKOFF};
 use crate::log::append::AppendError;
 use crate::log::epochs::EpochEndOffset;
 use crate::partition::follower::{ReplicaFetch, ReplicaFetchResult};
@@ -158,6 +158,10 @@ pub(super) fn large_partitions(
         large.map(|data| (topic.topic_id, data.partition_index))
     });
     of_topics.collect()
+}
+
+pub(super) fn accepts_durable_ends(data: &PartitionData) -> bool {
+    data.accepts_unsynced && data.epoch_start_offset == ACCEPTS_DURABLE_ENDS
 }
 
 pub(super) fn record_bytes(data: &PartitionData) -> usize {
