@@ -65,9 +65,15 @@ impl Drills {
         within!(self, COMMIT_MS, self.takes_records(leader).await);
         self.sleep(12_000).await;
         let before = self.partition();
-        // Less than `replica.lag.time.max.ms`.
-        self.world.disk(follower).stall(std::time::Duration::from_millis(1000));
-        within!(self, 1000 + PROMPT_MS, self.takes_records(leader).await);
+
+        // The follower lacks a record for less than `replica.lag.time.max.ms`. A stalled disk would
+        // not hold it up, because it fetches while it syncs.
+        self.break_links(leader, &LinkFault::Cut { port: Some(BROKER_PORT) }, true);
+        let request = ProduceRequest { acks: 1, ..self.produce_request(0, batch(None, 1, 10))? };
+        self.call(leader, &request).await?;
+        self.sleep(1000).await;
+        self.heal_links();
+
         self.sleep(3000).await;
         within!(self, COMMIT_MS, self.takes_records(leader).await);
         expect("leader epoch and in-sync set", (before.leader_epoch.0, before.isr.len()), (0, 2))?;
