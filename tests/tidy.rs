@@ -10,6 +10,9 @@ mod bounds;
 
 const LINES_MAX: usize = 800;
 
+/// These files are tables, and may be longer: a reader looks up one row, so a split would not help.
+const TABLES: &[&str] = &["src/config/config/broker.rs"];
+
 /// Lowest first. A module may import itself and what stands in an earlier layer, but not its
 /// neighbours: they meet only in the layers below and above them.
 type Layers = &'static [&'static [&'static str]];
@@ -447,7 +450,9 @@ fn files_stay_short_and_say_what_they_are_for() {
     for source in all_sources() {
         let lines = source.text.lines().count();
         let name = source.name();
-        assert!(lines <= LINES_MAX, "{name}: {lines} lines, {LINES_MAX} at most: open a folder");
+        let is_allowed = lines <= LINES_MAX || TABLES.contains(&name.as_str());
+        assert!(is_allowed, "{name}: {lines} lines, {LINES_MAX} at most: open a folder");
+
         // One line that calls a function says it all.
         let is_stub = source.path.starts_with("fuzz/fuzz_targets");
         let says = source.is_unit_test() || is_stub || source.text.starts_with("//!");
