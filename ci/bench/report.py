@@ -121,6 +121,7 @@ HEADLINES = [
     ("5", "p50 ms", "One partition: median latency from producer to consumer, ms"),
     ("5", "p99 ms", "The same: p99, ms"),
     ("30", "1,000: p50 ms", "Keyed records into 1,000 partitions on a disk with a cloud's limits: median latency, ms"),
+    ("30", "1,000: p99 ms", "The same: p99, ms"),
     ("30", "1,000: device bytes/byte", "The same: bytes written for each byte of records"),
     ("7", "at rest MiB", "Memory at rest, MiB"),
     ("7", "start ms", "Start to the first answer, ms"),
