@@ -28,6 +28,7 @@ VIEWS = (
     *(f"topic?name=t0&tab={tab}" for tab in ("records", "partitions", "consumers", "options")),
     *(f"group?name=g0&tab={tab}" for tab in ("offsets", "members")),
     *(f"queue?name=jobs&tab={tab}" for tab in ("partitions", "dead+letters", "members", "options")),
+    *("schemas", "schema?name=t1-value"),
     *("brokers", "broker?name=2", "tiers", "backup", "transactions"),
     *(f"security?tab={tab}" for tab in ("users", "acls", "quotas")),
 )
@@ -63,6 +64,7 @@ def fill(cluster: Cluster, topics: int) -> None:
     for number in range(10 * topics):
         wait_until(partial(commit, cluster, f"g{number}", f"t{number % topics}"))
     shares.reset(node, "jobs", "t0", partitions=PARTITIONS)
+    ottla(node, "schema", "register", "t1-value", "-", stdin='{"type": "string"}')
     ottla(node, "cluster", "health", "--wait")
 
 
