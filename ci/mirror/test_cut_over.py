@@ -137,7 +137,15 @@ def check_resumed(copy, before, after, position):
     later = topics.numbers(record for record in orders if record.offset >= position[record.partition])
     assert set(earlier) <= set(before.numbers()), before
 
-    wait_for_each([after], lambda after: set(later) <= set(after.numbers()))
+    try:
+        wait_for_each([after], lambda after: set(later) <= set(after.numbers()))
+    except AssertionError as error:
+        # These tell a stalled partition from a wrong position, which the last printed lines do not.
+        missing = sorted(set(later) - set(after.numbers()))
+        error.add_note(f"{len(missing)} are missing, from {missing[:1]} to {missing[-1:]}")
+        error.add_note(f"{len(set(missing) & set(before.numbers()))} of them were read at the source")
+        error.add_note(f"it stopped at {position}, and has now committed {positions(copy, after)}")
+        raise
     assert sorted(after.numbers()) == sorted(later), after
 
 
