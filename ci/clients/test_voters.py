@@ -3,6 +3,7 @@
 import json
 import re
 import shutil
+import subprocess
 
 import pytest
 
@@ -63,8 +64,28 @@ def remove(cluster, id, directory):
 
 
 def add(cluster, id):
-    config = cluster.nodes[id].directory / "server.properties"
-    succeed(cluster, "metadata-quorum", "add-controller", config=config)
+    """Kafka's tool reads meta.properties, and refuses the version in that of a running Ottla. So it gets a copy."""
+    node = cluster.nodes[id]
+    copy = node.directory / "copy"
+    copy.mkdir(exist_ok=True)
+    properties = (node.data / "meta.properties").read_text()
+    (copy / "meta.properties").write_text(re.sub(r"(?m)^version=.*", "version=1", properties))
+
+    options = (node.directory / "server.properties").read_text()
+    (copy / "server.properties").write_text(f"{options}metadata.log.dir={copy}\n")
+    succeed(cluster, "metadata-quorum", "add-controller", config=copy / "server.properties")
+
+
+def add_by_ottlas_tool(cluster, id):
+    node = cluster.nodes[id]
+    options = ["--bootstrap-server", cluster.address, "--command-config", node.directory / "server.properties"]
+
+    def is_added():
+        ended = subprocess.run([node.binary, "kafka-metadata-quorum", *options, "add-controller"], capture_output=True, text=True)
+        print(ended.stdout + ended.stderr)
+        return ended.returncode == 0 and f"Added controller {id} with directory id {directory_of(node)}" in ended.stdout
+
+    wait_until(is_added, 20)
 
 
 def started_writer(cluster):
@@ -93,7 +114,10 @@ def test_configured_voters_move_into_the_log_and_can_be_replaced(request, new_cl
     remove(cluster, 3, lost)
     assert voters(cluster) == expected(cluster, [1, 2])
     cluster.start()
-    add(cluster, 3)
+    if kind == "ottla":
+        add_by_ottlas_tool(cluster, 3)
+    else:
+        add(cluster, 3)
     assert voters(cluster) == expected(cluster, [1, 2, 3]) and directory_of(cluster.nodes[3]) != lost
 
     for id in cluster.nodes:
