@@ -73,15 +73,8 @@ async fn read_rest<E: Env>(
 ) -> Result<(), CallError> {
     // Perhaps somebody else leads by now.
     let topic = client.topic(&topic.name).await?;
-    let start = client
-        .list_offset(&topic, partition, EARLIEST)
-        .await?
-        .ok_or(CallError::IncompleteResponse)?;
-    let end = client
-        .list_offset(&topic, partition, LATEST)
-        .await?
-        .ok_or(CallError::IncompleteResponse)?;
-    let (start, end) = (start.offset, end.offset);
+    let start = list_offset(client, &topic, partition, EARLIEST).await?;
+    let mut end = list_offset(client, &topic, partition, LATEST).await?;
     if *position < start {
         // Retention goes on, and may pass this reader.
         *position = start;
@@ -98,8 +91,24 @@ async fn read_rest<E: Env>(
         }
         let fetched = fetched?;
         *position = record_fetched(workload, name, &topic, &wanted, &fetched, asked, None);
+
+        // A producer that waits for no replica has ended before its last records are committed.
+        if *position > end {
+            end = list_offset(client, &topic, partition, LATEST).await?;
+        }
     }
+
     let (topic, start, end) = (topic_label(&topic), start.0, end.0);
     workload.add(name, HistoryEvent::Bounds { topic, partition, start, end });
     Ok(())
+}
+
+async fn list_offset<E: Env>(
+    client: &mut Client<E>,
+    topic: &Topic,
+    partition: u32,
+    timestamp: i64,
+) -> Result<Offset, CallError> {
+    let found = client.list_offset(topic, partition, timestamp).await?;
+    Ok(found.ok_or(CallError::IncompleteResponse)?.offset)
 }
