@@ -558,6 +558,7 @@ impl State {
                 self.high_watermark(disk, log, *offset, *epoch)?;
             }
             Event::SnapshotWritten { end, epoch } => {
+                replica.end_at_snapshot = replica.end;
                 let dir = replica.dir.clone();
                 let State { metadata, .. } = self;
                 disk.with_volume(|v| {

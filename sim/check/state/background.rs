@@ -144,9 +144,12 @@ impl LogFiles<'_> {
     fn check_metadata_snapshot(&self, bytes_max: u64) -> Done {
         let entries = self.volume.list(&self.replica.dir).unwrap_or_default();
         let newest = entries.iter().filter_map(|entry| SnapshotId::parse(&entry.name)).max();
-        let later = self.replica.batches.after_offset(newest.map_or(Offset(0), |id| id.end));
-        // Batches that are not applied yet when a snapshot begins may count for that one.
-        let bytes: u64 = later.skip(8).map(|batch| batch.size).sum();
+        let snapshot_end = newest.map_or(Offset(0), |id| id.end);
+
+        // Batches that are not applied yet when a snapshot begins count for that one.
+        let counted_from = snapshot_end.max(self.replica.end_at_snapshot);
+        let later = self.replica.batches.after_offset(counted_from);
+        let bytes: u64 = later.map(|batch| batch.size).sum();
         self.expect(bytes < bytes_max, || format!("{bytes} bytes follow the snapshot {newest:?}"))
     }
 

@@ -50,6 +50,8 @@ pub struct Replica {
     pub compared_end: Offset,
     /// The indexes of the segments below were checked, and have had no reason to change since.
     pub indexes_checked_end: Offset,
+    /// Where the metadata log ended when its newest snapshot was written.
+    pub end_at_snapshot: Offset,
     /// A batch has a flipped bit, or the repair has yet to put all its files in place.
     pub is_under_repair: bool,
     /// It copied records of another replica.
@@ -82,6 +84,7 @@ impl Replica {
             expired_end: Offset(0),
             compared_end: Offset(0),
             indexes_checked_end: Offset(0),
+            end_at_snapshot: Offset(0),
             truncations: 0,
             is_under_repair: false,
             has_followed: false,
