@@ -96,6 +96,8 @@ struct State {
     /// Of the writes of the task that is running.
     write_time: Duration,
     stalled_until: Duration,
+    /// A call that met a stall waits to its end, also if the disk is healed before.
+    calls_held_until: Duration,
     segments_stalled_at: Duration,
     segments_stalled_until: Duration,
     stalled_calls: StalledCalls,
@@ -148,6 +150,7 @@ impl NodeDisk {
             sickness: None,
             write_time: Duration::ZERO,
             stalled_until: Duration::ZERO,
+            calls_held_until: Duration::ZERO,
             segments_stalled_at: Duration::ZERO,
             segments_stalled_until: Duration::ZERO,
             stalled_calls: StalledCalls::All,
@@ -172,6 +175,7 @@ impl NodeDisk {
         assert!(state.last_incarnation < incarnation, "an incarnation is never used twice");
         state.last_incarnation = incarnation;
         state.incarnation = Some(incarnation);
+        state.calls_held_until = Duration::ZERO;
         state.faults.boot();
         drop(state);
         SimDisk { node: self.clone(), incarnation, bulk: BulkWork::new(self.scheduler.clone()) }
@@ -282,7 +286,8 @@ impl NodeDisk {
     /// When it was neither stalled nor slow any more; in the future while it is.
     pub fn healthy_since(&self) -> Duration {
         let state = self.state();
-        state.stalled_until.max(state.segments_stalled_until).max(state.slow_until)
+        let stalled_until = state.stalled_until.max(state.segments_stalled_until);
+        stalled_until.max(state.calls_held_until).max(state.slow_until)
     }
 
     /// There is room for so many bytes and any number of files.

@@ -58,6 +58,8 @@ impl State {
     ) -> Duration {
         let drawn = self.prng.between(micros(&self.latency).clone());
         let work = Duration::from_micros(drawn) * self.latency.slowness;
+
+        self.calls_held_until = self.calls_held_until.max(self.stalled_until);
         self.stalled_until.saturating_sub(now) + work
     }
 }

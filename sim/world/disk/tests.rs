@@ -549,6 +549,26 @@ fn a_stall_holds_the_calls_that_wait_and_slowness_stretches_them() {
 }
 
 #[test]
+fn a_healed_disk_is_not_healthy_while_a_stall_still_holds_a_call() {
+    with_disk(1, |node| async move {
+        let disk = node.boot(1);
+        let file = disk.open(Path::new("/log"), Open::New).unwrap();
+        let stall_ends = node.scheduler.now() + Duration::from_secs(7);
+        node.stall(Duration::from_secs(7));
+
+        let heal = async {
+            node.scheduler.sleep(Duration::from_secs(1)).await;
+            node.heal(DiskLatency::default(), u64::MAX);
+        };
+        let (synced, ()) = tokio::join!(biased; file.sync(), heal);
+        synced.unwrap();
+
+        assert!(node.scheduler.now() >= stall_ends);
+        assert_eq!(node.healthy_since(), stall_ends);
+    });
+}
+
+#[test]
 fn rot_sticks_and_a_flipped_read_does_not() {
     with_disk(1, |node| async move {
         let disk = node.boot(1);
