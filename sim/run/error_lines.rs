@@ -13,7 +13,7 @@ use tracing_subscriber::filter::{LevelFilter, filter_fn};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
-use self::Cause::{FailedCall, LostRelaxedRecords, Shortage, SlowDisk, Twin};
+use self::Cause::{FailedCall, Leap, LostRelaxedRecords, Shortage, SlowDisk, Twin};
 use crate::budget::Budget;
 use crate::disk::faults::FailureReason;
 use crate::invariants::{Invariant, Violation};
@@ -29,6 +29,8 @@ enum Cause {
     Shortage,
     /// A fault has slowed this node's disk down.
     SlowDisk,
+    /// The clocks have leaped, which ends each timeout of that moment.
+    Leap,
     /// A fault has started a second process with the id of a node.
     Twin,
     /// A topic that does not sync each record may have lost committed records with the power.
@@ -47,7 +49,7 @@ const EXPLAINED: [(&str, &[Cause]); 18] = [
     ("cannot write a compacted segment", &[FailedCall]),
     ("controller stops", &[FailedCall, Shortage]),
     ("log directory offline", &[FailedCall, Shortage]),
-    ("not shut down cleanly: its disk does not respond", &[SlowDisk]),
+    ("not shut down cleanly: its disk does not respond", &[SlowDisk, Leap]),
     ("not shut down cleanly", &[FailedCall, Shortage]),
     ("partition not served", &[FailedCall]),
     ("records are missing or damaged", &[FailedCall]),
@@ -120,6 +122,7 @@ impl Judge {
                 Fault::Lasting { kind: Lasting::AllDisksSlow, .. } => true,
                 _ => fault.class() == Class::SlowDisk && fault.node() == Some(node),
             }),
+            Leap => self.has_struck(|fault| matches!(fault, Fault::Leap { .. })),
             Twin => self.has_struck(|fault| matches!(fault, Fault::Twin { .. })),
             LostRelaxedRecords => self.may_lose_relaxed_records,
         }

@@ -53,6 +53,14 @@ pub struct Restart {
     pub prng: Prng,
 }
 
+struct StopRequest {
+    /// Of the process that was asked.
+    incarnation: u64,
+    /// How far the clocks had leaped by then.
+    leaped: Duration,
+    restart: Restart,
+}
+
 /// What is known of one broker.
 #[derive(Default)]
 struct BrokerState {
@@ -62,8 +70,7 @@ struct BrokerState {
     stops: u32,
     /// The process that did not serve a log, by its incarnation.
     log_refused_by: Option<u64>,
-    /// The process that was asked to stop, by its incarnation.
-    stop_requested: Option<(u64, Restart)>,
+    stop_requested: Option<StopRequest>,
     /// All that it kept may be gone.
     data_lost: bool,
     is_registered: bool,
@@ -105,7 +112,8 @@ impl Operator {
             return;
         }
         let incarnation = world.incarnation(broker);
-        let asked = Some((incarnation, restart.clone()));
+        let leaped = world.scheduler.leaped();
+        let asked = Some(StopRequest { incarnation, leaped, restart: restart.clone() });
         self.brokers.lock().unwrap().entry(broker).or_default().stop_requested = asked;
         let killing = world.clone();
         world.scheduler.run_after(Duration::from_millis(patience_ms), move || {
@@ -131,16 +139,18 @@ impl Operator {
         let reasons = world.disk(broker).reasons();
         let damaged = self.has_lost_data(broker);
         if exit.is_ok()
-            && let Some(restart) = self.take_stop_request(broker, world.incarnation(broker))
+            && let Some(request) = self.take_stop_request(broker, world.incarnation(broker))
         {
             let refused = self.has_refused_log(broker, world.incarnation(broker));
-            let should_be_clean =
-                world.is_serving(broker) && reasons.is_empty() && !damaged && !refused;
+            // A leap ends the time that a stop gives its disks.
+            let has_leaped = world.scheduler.leaped() != request.leaped;
+            let is_excused = !reasons.is_empty() || damaged || refused || has_leaped;
+            let should_be_clean = world.is_serving(broker) && !is_excused;
             if should_be_clean && !is_clean(world, broker) {
                 let why = format!("{} stopped in order, and not cleanly", world.name(broker));
                 self.unexpected_stop.lock().unwrap().get_or_insert(why);
             }
-            start_later(world, broker, &restart);
+            start_later(world, broker, &request.restart);
             return;
         }
         if exit.is_ok() || (reasons_to_stop(world, broker).is_empty() && !damaged) {
@@ -201,11 +211,10 @@ impl Operator {
     }
 
     /// What to do next, if this process was asked to stop.
-    fn take_stop_request(&self, broker: usize, incarnation: u64) -> Option<Restart> {
+    fn take_stop_request(&self, broker: usize, incarnation: u64) -> Option<StopRequest> {
         let mut brokers = self.brokers.lock().unwrap();
-        let asked =
-            brokers.get_mut(&broker)?.stop_requested.take_if(|(asked, _)| *asked == incarnation);
-        asked.map(|(_, restart)| restart)
+        let requested = &mut brokers.get_mut(&broker)?.stop_requested;
+        requested.take_if(|request| request.incarnation == incarnation)
     }
 
     fn has_refused_log(&self, broker: usize, incarnation: u64) -> bool {
