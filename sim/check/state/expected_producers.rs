@@ -318,7 +318,11 @@ impl ExpectedProducer {
         if is_cleaned(&last) {
             self.timestamp_ms = self.timestamp_ms.min(told.timestamp_ms);
         }
-        let may_lack = |batch: &ProducerBatch| *batch != last && is_cleaned(batch);
+
+        // Compaction keeps no batch for an expired producer, so a start may find only its markers.
+        let has_only_markers = self.forgotten && told.batches.is_empty();
+        let may_lack =
+            |batch: &ProducerBatch| (has_only_markers || *batch != last) && is_cleaned(batch);
         let count = self.batches.len();
         self.batches.retain(|batch| told.batches.contains(batch) || !may_lack(batch));
         // Then it remembers earlier ones instead.
@@ -472,6 +476,20 @@ mod tests {
         recovered(remembered(3..4)).unwrap();
         recovered(remembered(0..4)).unwrap();
         assert_eq!(broke(recovered(remembered(4..4))), Some(ProducerStateMatchesLog));
+    }
+
+    #[test]
+    fn only_an_expired_producer_may_come_back_without_its_cleaned_batches() {
+        let told = &remembered(0..0).known[0];
+        let left = |forgotten, is_cleaned| {
+            let mut known = ExpectedProducer { forgotten, ..three().by_id[&P].clone() };
+            known.allow_cleaned(told, |_| is_cleaned);
+            known.batches.len()
+        };
+
+        assert_eq!(left(true, true), 0);
+        assert_eq!(left(false, true), 1);
+        assert_eq!(left(true, false), 3);
     }
 
     #[test]
