@@ -1,5 +1,6 @@
 """Shows on small crates that each kind of break is found. A new format of rustdoc could otherwise hide them."""
 
+import os
 import subprocess
 import tempfile
 from pathlib import Path
@@ -90,10 +91,14 @@ def describe(**sources: str) -> Crate:
     rustdoc = str(Path(__file__).with_name("rustdoc"))
 
     with tempfile.TemporaryDirectory() as folder:
-        flags = ["-", "--edition=2024", "--crate-type=lib", "--out-dir", folder]
+        flags = ["-", "--edition=2024", "--crate-type=lib"]
+        rustc = ["rustc", "--emit=metadata", "--cap-lints=allow", "--out-dir", folder]
+        variables = os.environ | {"OTTLA_API_FOLDER": folder}
+
         for name, source in sources.items():
-            for program in [rustdoc], ["rustc", "--emit=metadata", "--cap-lints=allow"]:
-                subprocess.run([*program, *flags, "--crate-name", name], input=source, text=True, check=True)
+            for program in [rustdoc], rustc:
+                command = [*program, *flags, "--crate-name", name]
+                subprocess.run(command, input=source, text=True, env=variables, check=True)
             flags.append(f"--extern={name}={folder}/lib{name}.rmeta")
         return Crate(Path(folder, "sample.json"))
 
