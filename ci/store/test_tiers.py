@@ -183,6 +183,18 @@ def test_quotas_hold_uploads_and_reads_back_until_they_are_raised(new, folder):
     assert consumed(node, "t") == records and time.monotonic() - began > 3
 
 
+def test_nothing_waits_for_an_upload_once_tiers_are_off(new, folder):
+    node = new(folder).start()
+    ottla(node, "config", "set", "--all-brokers", "remote.log.manager.copy.max.bytes.per.second=1000")
+    create(node, "t", TIERED | {"segment.bytes": 1 << 20})
+    ottla(node, "produce", "t", stdin=("x" * 999 + "\n") * 8000)
+    wait_until(lambda: listed(node, "t", LATEST_TIERED) >= 0 and metric(node, REMOTE + "copylagbytes") > 4e6)
+
+    ottla(node, "config", "set", "--topic", "t", "remote.storage.enable=false", "remote.log.delete.on.disable=true")
+
+    wait_until(lambda: metric(node, REMOTE + "copylagbytes") == metric(node, REMOTE + "copylagsegments") == 0)
+
+
 def test_tiers_need_a_store_on_all_brokers(new):
     refused = ottla(new({}).start(), "topic", "create", "t", *flags("-c", TIERED), code=None)
     assert refused.returncode and "needs object.store.url on all brokers" in refused.stderr

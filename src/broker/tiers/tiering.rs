@@ -15,6 +15,7 @@ use ottla_base::{debug, warn};
 use tokio::sync::{Notify, Semaphore};
 
 use crate::client::CallError;
+use crate::config::topic::TopicConfig;
 use crate::controller::features::{BACKUP, OBJECT_STORE};
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -381,6 +382,11 @@ impl Tiering {
 
     fn backs_up(&self, partition: &Partition) -> bool {
         self.has_backup() && !self.cluster.image().is_excluded_from_backup(&partition.topic)
+    }
+
+    /// Whether the records of a partition belong in the store, for its tiers or for the backup.
+    fn stores_records(&self, partition: &Partition, config: &TopicConfig) -> bool {
+        self.backs_up(partition) || config.remote_storage_enable
     }
 
     fn all_led(&self) -> Vec<Arc<LedManifest>> {

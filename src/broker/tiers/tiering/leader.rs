@@ -301,7 +301,7 @@ impl Tiering {
         Box::pin(self.repair_segments(&mut claim, &log)).await?;
         self.check_before_offload(&claim, &log).await?;
         Box::pin(self.write_pages(&mut claim)).await?;
-        if self.backs_up(partition) || log.config.remote_storage_enable {
+        if self.stores_records(partition, &log.config) {
             return Ok(self.upload(&mut claim, &log).await?
                 || Box::pin(self.merge(&mut claim, &log)).await?);
         }

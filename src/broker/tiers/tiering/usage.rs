@@ -77,9 +77,12 @@ impl Tiering {
     pub(crate) fn usage(&self) -> BTreeMap<String, Usage> {
         let mut topics = BTreeMap::<String, Usage>::new();
         for led in self.all_led() {
+            let is_stored = self.stores_records(&led.partition, &led.partition.peek_config());
+
             let status = led.status();
             let manifest = status.manifest.clone().unwrap_or_default();
-            let (waiting_bytes, waiting_segments) = status.lag;
+            // A manifest outlives the tiers of its topic, but no segment waits for an upload then.
+            let (waiting_bytes, waiting_segments) = if is_stored { status.lag } else { (0, 0) };
             let retired_bytes = manifest.retired.iter().map(|retired| retired.segment.bytes);
             let paged_segments: u64 = manifest.pages.iter().map(|page| page.segments).sum();
 
