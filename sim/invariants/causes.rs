@@ -33,7 +33,7 @@
 //!   or a failed sync in the run.
 //! - **A clock jumps, or the leader changes**. Excused: A LogAppendTime that falls. Cause: A clock
 //!   jumped in the run, or a term ended.
-//! - **A tiered log's leader restarts**. Excused: A lower start than a fetch has named. Cause: The
+//! - **A tiered log's leader restarts**. Excused: A lower start than it has named. Cause: The
 //!   manifest did not have the higher one.
 //! - **Several replicas of a partition, or its only one**. Excused: What a damaged log lacks.
 //!   Cause: The budget has permitted the fault.

@@ -380,8 +380,20 @@ impl<'a, E: Env> ConsumerClient<'a, E> {
         self.check_incarnation(topic, partition).await?;
         let (offset, found_ms) =
             (found.map(|found| found.offset.0), found.and_then(|found| found.timestamp_ms));
+        let place = (topic.id, partition as i32);
+        let is_volatile = timestamp == EARLIEST
+            && offset.is_some_and(|start| self.workload.durable_start(place, start) < start);
+
         let topic = topic_label(topic);
-        let listed = HistoryEvent::Listed { topic, partition, timestamp, offset, found_ms, asked };
+        let listed = HistoryEvent::Listed {
+            topic,
+            partition,
+            timestamp,
+            offset,
+            found_ms,
+            asked,
+            is_volatile,
+        };
         self.workload.add(self.name, listed);
         Ok(found)
     }
@@ -417,6 +429,7 @@ impl<'a, E: Env> ConsumerClient<'a, E> {
             offset: Some(found.offset),
             found_ms: None,
             asked,
+            is_volatile: false,
         };
         self.workload.add(self.name, listed);
         Ok(())

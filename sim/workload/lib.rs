@@ -584,11 +584,16 @@ impl Workload {
         self.assignments.lock().expect("nobody panics with it")
     }
 
-    /// During an outage a leader names a start that it cannot store, and the next process goes by the manifest.
+    /// A leader names a start before the store has it, and the next process goes by the manifest.
+    /// In a cluster the checkers know each restart from the history, so they need no lower start.
+    fn durable_start(&self, place: TopicIdPartition, named: i64) -> i64 {
+        let stored = self.harness.stored_start(place).filter(|_| self.plan.nodes.len() == 1);
+        stored.map_or(named, |stored| named.min(stored.0))
+    }
+
     fn on_fetched_start(&self, place: TopicIdPartition, start: i64) {
         if self.plan.nodes.len() == 1 {
-            let stored = self.harness.stored_start(place);
-            self.on_log_start(place, stored.map_or(start, |stored| start.min(stored.0)));
+            self.on_log_start(place, self.durable_start(place, start));
         }
     }
 

@@ -173,6 +173,9 @@ pub enum HistoryEvent {
         offset: Option<i64>,
         found_ms: Option<i64>,
         asked: u64,
+        /// The start of a single node's tiered log, which its manifest does not have yet.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_volatile: bool,
     },
     /// What a partition holds when all is over: offsets `start..end`.
     Bounds {

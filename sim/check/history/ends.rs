@@ -127,7 +127,7 @@ impl EndChecker<'_> {
 
             let told = ReportedOffset { offset, place, asked, at };
             self.check_not_below(RetentionFollowsRules, what, starts, told)?;
-            if rule == Rule::LogStart {
+            if matches!(self.tables.what(place), HistoryEvent::Listed { is_volatile: false, .. }) {
                 starts.add(told);
             }
         }
@@ -430,6 +430,14 @@ mod tests {
         assert_eq!(late.first_early_violation(), Some(Invariant::AcknowledgedNeverLost));
         let retained = HistoryBuilder::expecting(|expected| expected.retention = true);
         sent_to(retained).log_from(2, &[3]).passes();
+    }
+
+    #[test]
+    fn only_a_start_that_the_store_lacks_may_fall() {
+        let retained = || sent_to(HistoryBuilder::expecting(|expected| expected.retention = true));
+
+        retained().listed_volatile_start(2).log(&[1, 2, 3]).passes();
+        retained().listed(-2, Some(2), None).log(&[1, 2, 3]).breaks(RetentionFollowsRules);
     }
 
     #[test]

@@ -184,7 +184,29 @@ impl HistoryBuilder {
         found_ms: Option<i64>,
     ) -> HistoryBuilder {
         let (topic, asked) = (TOPIC.to_string(), self.now());
-        let what = HistoryEvent::Listed { topic, partition: 0, timestamp, offset, found_ms, asked };
+        let what = HistoryEvent::Listed {
+            topic,
+            partition: 0,
+            timestamp,
+            offset,
+            found_ms,
+            asked,
+            is_volatile: false,
+        };
+        self.add("c", what)
+    }
+
+    /// A start that the manifest of a tiered log does not have yet.
+    pub fn listed_volatile_start(self, start: i64) -> HistoryBuilder {
+        let what = HistoryEvent::Listed {
+            topic: TOPIC.to_string(),
+            partition: 0,
+            timestamp: -2,
+            offset: Some(start),
+            found_ms: None,
+            asked: self.now(),
+            is_volatile: true,
+        };
         self.add("c", what)
     }
 
