@@ -78,7 +78,7 @@ impl<E: Env> Inspector<'_, E> {
         let answer = self.ask(&group, &request).await?;
         expect_equal("epoch that is left", (answer.error_code, answer.member_epoch), (0, LEAVE))?;
         self.describe_consumers(&group, &said, "Empty").await?;
-        self.delete(&group, ErrorCode::None).await
+        self.delete_unused(&group).await
     }
 
     async fn join_consumers(&mut self, env: &E, said: &Said) -> Result<OwnGroup, InspectError> {
@@ -152,6 +152,10 @@ impl<E: Env> Inspector<'_, E> {
         let answer = self.ask(group, &request).await?;
         let [got] = &answer.groups[..] else { return Err(CallError::IncompleteResponse.into()) };
         check_coordinator(got.error_code)?;
+        if state == "Empty" && self.has_unused_group_expired(got.error_code) {
+            return Ok(());
+        }
+
         let about = (got.error_code, &got.error_message, &got.group_id, &*got.group_state);
         expect_equal("described consumer group", about, (0, &None, &group.id, state))?;
         let operations = if include_authorized_operations { GROUP_OPERATIONS } else { NOT_ASKED };

@@ -98,7 +98,7 @@ impl<E: Env> Inspector<'_, E> {
         self.fetch(&group, topic, committed).await?;
         self.delete_offset(&group, topic, ErrorCode::None).await?;
         self.fetch(&group, topic, NOT_COMMITTED).await?;
-        self.delete(&group, ErrorCode::None).await?;
+        self.delete_unused(&group).await?;
         self.delete(&group, ErrorCode::GroupIdNotFound).await
     }
 
@@ -398,9 +398,32 @@ impl<E: Env> Inspector<'_, E> {
         group: &OwnGroup,
         code: ErrorCode,
     ) -> Result<(), InspectError> {
+        expect_equal("error of DeleteGroups", self.ask_to_delete(group).await?, code.code())
+    }
+
+    /// Deletes a group that has neither members nor offsets.
+    pub(super) async fn delete_unused(&mut self, group: &OwnGroup) -> Result<(), InspectError> {
+        let code = self.ask_to_delete(group).await?;
+        if self.has_unused_group_expired(code) {
+            return Ok(());
+        }
+
+        expect_equal("error of DeleteGroups", code, 0)
+    }
+
+    /// A coordinator deletes a group without members and offsets at its next check of retention.
+    /// With short lifetimes, that check can come between any two requests.
+    pub(super) fn has_unused_group_expired(&self, code: i16) -> bool {
+        self.workload.plan.lifetimes.is_some() && code == ErrorCode::GroupIdNotFound.code()
+    }
+
+    /// Returns the error code for the group.
+    async fn ask_to_delete(&mut self, group: &OwnGroup) -> Result<i16, InspectError> {
         let request = DeleteGroupsRequest { groups_names: vec![group.id.clone()] };
         let answer = self.ask(group, &request).await?;
-        let got = answer.results.iter().map(|it| (&it.group_id, it.error_code));
-        expect_equal("deleted groups", got.collect::<Vec<_>>(), vec![(&group.id, code.code())])
+        let [got] = &answer.results[..] else { return Err(CallError::IncompleteResponse.into()) };
+
+        expect_equal("group of DeleteGroups", &got.group_id, &group.id)?;
+        Ok(got.error_code)
     }
 }

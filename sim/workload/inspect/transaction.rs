@@ -88,7 +88,10 @@ impl<E: Env> Inspector<'_, E> {
         }
         self.fetch(&group, topic, if committed { offsets } else { NOT_COMMITTED }).await?;
         self.leave(&group).await?;
-        self.delete(&group, ErrorCode::None).await?;
+        match committed {
+            true => self.delete(&group, ErrorCode::None).await?,
+            false => self.delete_unused(&group).await?,
+        }
         // The partition of its transactional id has one of these.
         let ids = topics.iter().filter(|it| it.name.as_deref() == Some(TRANSACTIONS_TOPIC));
         let led = ids.flat_map(|it| &it.partitions).filter(|it| it.leader_id == own.coordinator.0);
