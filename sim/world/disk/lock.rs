@@ -1,6 +1,6 @@
 //! The lock of a log directory.
 
-use super::SimFile;
+use super::file::SimFile;
 
 /// An advisory lock. Released when dropped, or by the kernel when the process dies.
 pub struct SimLock {

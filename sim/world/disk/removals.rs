@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::file::SimFile;
 use super::volume::Volume;
-use super::{NodeDisk, SimFile, files_below};
+use super::{NodeDisk, files_below};
 
 /// Is called after the call has had its effect, while no disk is locked.
 pub type RemovalObserver = Arc<dyn Fn(&Removal) + Send + Sync>;

@@ -16,8 +16,9 @@ use ottla::env::disk::{Disk, File, Open};
 use ottla_testkit::disk_conformance;
 
 use super::faults::{FailureReason, Fault};
+use super::file::SimFile;
 use super::power_loss::SurvivingWrites;
-use super::{DiskLatency, NodeDisk, SimDisk, SimFile, files_below};
+use super::{DiskLatency, NodeDisk, SimDisk, files_below};
 use crate::clock::NodeClock;
 use crate::prng::{Prng, Subsystem};
 use crate::scheduler::Scheduler;
