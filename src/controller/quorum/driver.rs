@@ -388,15 +388,15 @@ impl Quorum {
         let mut batches = Vec::new();
         let mut at = from;
         while at < limit && batches.len() < enough {
-            let slice = plan(at)?.resolve().await?;
-            let Some(file) = slice.file else { break };
+            let planned = plan(at)?;
             let (segment, _) = self.shared.replica().log.segment_of(at);
-            let failed = |error: std::io::Error| {
-                let named =
-                    std::io::Error::new(error.kind(), format!("{:020}.log: {error}", segment.0));
-                QuorumError::Read(ReadError::Io(named))
-            };
-            let bytes = read_fully(&file, slice.at, slice.len).await.map_err(failed)?;
+            let failed = |error: ReadError| QuorumError::of_read(segment, error);
+
+            let slice = planned.resolve().await.map_err(failed)?;
+            let Some(file) = slice.file else { break };
+            let bytes = read_fully(&file, slice.at, slice.len).await;
+            let bytes = bytes.map_err(|error| failed(ReadError::Io(error)))?;
+
             let before = at;
             let damaged = |error| QuorumError::Batch { at: before, segment, error };
             for batch in Batch::split_all(bytes).map_err(damaged)? {

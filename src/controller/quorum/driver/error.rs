@@ -70,6 +70,18 @@ pub enum QuorumError {
 }
 
 impl QuorumError {
+    /// Adds the name of the segment to an error of the disk, which does not say what was read.
+    pub(super) fn of_read(segment: Offset, error: ReadError) -> QuorumError {
+        match error {
+            // A shortage is no fault of the segment, and only its error number causes a retry.
+            ReadError::Io(error) if !is_too_many_open_files(&error) => {
+                let named = format!("{:020}.log: {error}", segment.0);
+                QuorumError::Read(ReadError::Io(io::Error::new(error.kind(), named)))
+            }
+            other => QuorumError::Read(other),
+        }
+    }
+
     /// The disk is full and nothing was written. A retry may succeed.
     pub fn is_disk_full(&self) -> bool {
         self.disk_full().is_some()
@@ -120,5 +132,28 @@ impl QuorumError {
             | QuorumError::Offline(_)
             | QuorumError::NotLeader { .. } => false,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const EIO: i32 = 5;
+    const EMFILE: i32 = 24;
+
+    fn failed_read(errno: i32) -> QuorumError {
+        QuorumError::of_read(Offset(42), ReadError::Io(io::Error::from_raw_os_error(errno)))
+    }
+
+    #[test]
+    fn a_failed_read_names_its_segment() {
+        let message = failed_read(EIO).to_string();
+        assert!(message.contains("00000000000000000042.log"), "{message}");
+    }
+
+    #[test]
+    fn a_read_that_found_too_many_open_files_is_still_retried() {
+        assert!(failed_read(EMFILE).is_too_many_open_files());
     }
 }
