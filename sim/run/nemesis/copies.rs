@@ -81,12 +81,14 @@ impl Nemesis {
 
     pub(super) fn send_forbidden(&self, after_ms: u64, copy: Forbidden) {
         let nemesis = self.clone();
+        let incarnation = self.world.incarnation(copy.request.node);
         self.run_after(after_ms, move |_| {
-            madsim::task::spawn(async move { nemesis.expect_refusal(copy).await });
+            madsim::task::spawn(async move { nemesis.expect_refusal(copy, incarnation).await });
         });
     }
 
-    async fn expect_refusal(&self, copy: Forbidden) {
+    /// `incarnation`: of the process that ran when the copy became forbidden.
+    async fn expect_refusal(&self, copy: Forbidden, incarnation: u64) {
         let label = format!("refused copies, {:?}", copy.invariant);
         self.progress.lock().unwrap().refusals.entry(label.clone()).or_default();
 
@@ -99,10 +101,16 @@ impl Nemesis {
         let Received { node, api, version, .. } = copy.request;
         let fields = Fields::of_response(api, version, &response[4..]);
         let what = format!("{api} version {version} of {}", copy.sender);
+
+        // As in Kafka, a coordinator that still loads its groups answers each Heartbeat with a success.
+        let may_be_loading = api == ApiKey::Heartbeat
+            && copy.invariant == Invariant::OldGenerationFenced
+            && self.world.incarnation(node) != incarnation;
+
         if !fields.expect("the node's traffic is checked").has_success() {
             self.world.record("nemesis", format!("node {node} refuses {what}"));
             *self.progress.lock().unwrap().refusals.entry(label).or_default() += 1;
-        } else if self.budget.is_intact() {
+        } else if self.budget.is_intact() && !may_be_loading {
             Violation::new(copy.invariant, format!("node {node} has served {what}")).raise();
         }
     }
