@@ -58,6 +58,8 @@ struct StopRequest {
     incarnation: u64,
     /// How far the clocks had leaped by then.
     leaped: Duration,
+    /// The logs that had lost their names by then.
+    deleted_logs: BTreeSet<String>,
     restart: Restart,
 }
 
@@ -113,7 +115,9 @@ impl Operator {
         }
         let incarnation = world.incarnation(broker);
         let leaped = world.scheduler.leaped();
-        let asked = Some(StopRequest { incarnation, leaped, restart: restart.clone() });
+        let deleted_logs = deleted_logs(world, broker);
+        let asked =
+            Some(StopRequest { incarnation, leaped, deleted_logs, restart: restart.clone() });
         self.brokers.lock().unwrap().entry(broker).or_default().stop_requested = asked;
         let killing = world.clone();
         world.scheduler.run_after(Duration::from_millis(patience_ms), move || {
@@ -144,7 +148,10 @@ impl Operator {
             let refused = self.has_refused_log(broker, world.incarnation(broker));
             // A leap ends the time that a stop gives its disks.
             let has_leaped = world.scheduler.leaped() != request.leaped;
-            let is_excused = !reasons.is_empty() || damaged || refused || has_leaped;
+            // A new log of the same name waits for a deletion, and is not opened during a stop.
+            let was_deleting = !deleted_logs(world, broker).is_subset(&request.deleted_logs);
+            let is_excused =
+                !reasons.is_empty() || damaged || refused || has_leaped || was_deleting;
             let should_be_clean = world.is_serving(broker) && !is_excused;
             if should_be_clean && !is_clean(world, broker) {
                 let why = format!("{} stopped in order, and not cleanly", world.name(broker));
@@ -290,6 +297,15 @@ fn reasons_to_stop(world: &World, broker: usize) -> BTreeSet<FailureReason> {
 fn has_second_dir(world: &World, broker: usize) -> bool {
     let second = Path::new(SECOND_DIR);
     world.disk(broker).with_volume(|volume| volume.list(second).is_ok_and(|all| !all.is_empty()))
+}
+
+/// The directories of logs that were renamed for their deletion.
+fn deleted_logs(world: &World, broker: usize) -> BTreeSet<String> {
+    world.disk(broker).with_volume(|volume| {
+        let dirs = [DATA_DIR, SECOND_DIR].into_iter();
+        let entries = dirs.flat_map(|dir| volume.list(Path::new(dir)).unwrap_or_default());
+        entries.map(|entry| entry.name).filter(|name| name.ends_with("-delete")).collect()
+    })
 }
 
 fn is_clean(world: &World, broker: usize) -> bool {
