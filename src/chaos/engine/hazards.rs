@@ -243,7 +243,10 @@ impl Watch {
 
         for id in &produce.ids {
             self.acknowledged.insert(id.clone());
+
+            // Another process can read and commit a record before its own write is acknowledged.
             let position = self.inputs.get(id).cloned().flatten();
+            let position = position.filter(|input| input.place != produce.place);
             if let Some(position) = position.filter(|_| self.committed_early.remove(id)) {
                 self.warn(Hazard::EarlyCommit, || {
                     format!("it commits {id} ({position}) before the output is acknowledged")

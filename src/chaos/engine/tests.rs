@@ -332,6 +332,16 @@ fn commits_are_hazards_when_they_are_early_skip_or_go_back() {
 }
 
 #[test]
+fn the_write_that_made_an_input_is_not_its_output() {
+    let records = vec![DeliveredRecord { offset: 0, id: "k1".to_owned() }];
+    let fetch = Event::Delivered(Delivery { place: place("in"), records, offset_end: 1 });
+    let late_response = Event::Replied(write_to("in", "k1"), Reply::Ok);
+
+    let found = hazards::find(&steps(vec![fetch, Event::Sent(commit(1)), late_response]));
+    assert!(found.is_empty(), "{found:?}");
+}
+
+#[test]
 fn ids_are_found_in_keys_and_fields_but_not_in_counters() {
     let found = |words: &str| {
         let ids = find_ids(&setup(Promise::AtLeastOnce), &outcome(words).outputs);
