@@ -47,14 +47,18 @@
 //!   Cause: The leader's first segment had vanished.
 //! - **`log-start-offset-checkpoint` is missing**. Excused: The answers after that start, in the
 //!   sweep. Cause: The file was removed or emptied.
+//! - **A stop overtakes the deletion of a log**. Excused: A stop that is not clean, in
+//!   `run/operator.rs`. Cause: This node has renamed a log for its deletion during that stop.
 //!
-//! Three things are no excuses, because Kafka's protocol specifies them:
+//! Four things are no excuses, because Kafka's protocol specifies them:
 //!
 //! - A client may have to retry after a retriable error. Even without faults, each node of a
 //!   cluster learns of a new topic at its own time, and the restarted leader of a relaxed tiered
 //!   topic first reads the manifest.
 //! - A static member is fenced if its instance had an earlier process, or a join without a response
 //!   (KIP-345).
+//! - A coordinator that loads its groups answers each Heartbeat with a success. So a restarted
+//!   node need not refuse the copy of a stale one (`run/nemesis/copies.rs`).
 //! - A write that has failed may be in the log. So after a disk error, a coordinator is compared
 //!   with its log only when all of that is committed.
 //!
