@@ -140,7 +140,29 @@ impl Partition {
         offsets: Range<Offset>,
         buffers: &BlockBuffers,
     ) -> Result<LocalBatches, FetchError> {
-        let (from, slice) = (offsets.start, self.find_slice(offsets.clone()).await?);
+        loop {
+            let replacements = self.lock().replacements;
+            let slice = self.find_slice(offsets.clone()).await?;
+            if let Some(block) = self.read_checked(epoch, &offsets, &slice, buffers).await? {
+                return Ok(block);
+            }
+
+            // A merged file has its name before the log knows that the segment reaches further. The
+            // slice may then have intact batches beyond `offsets`.
+            let damaged = ReadError::Damaged { base: offsets.start, at: slice.at };
+            self.fail_unless_outdated(replacements, offsets.start, damaged).await?;
+        }
+    }
+
+    /// The whole batches of `slice`. `None` if the first is corrupt, or they do not fit `offsets`.
+    async fn read_checked(
+        &self,
+        epoch: LeaderEpoch,
+        offsets: &Range<Offset>,
+        slice: &FileSlice<DynEnv>,
+        buffers: &BlockBuffers,
+    ) -> Result<Option<LocalBatches>, FetchError> {
+        let from = offsets.start;
         self.env.note_amount(Bound::BlockBytes, slice.available as usize);
         let read = match &slice.file {
             Some(file) => read_bytes(&self.env, file, (slice.at, slice.len), buffers)
@@ -165,7 +187,7 @@ impl Partition {
             from < it.next_offset() && it.next_offset() <= offsets.end && it.leader_epoch() <= epoch
         });
         if !is_ordered || (len == 0 && slice.len > 0) || (has_gap && !self.may_have_gaps()) {
-            return Err(self.on_read_error(from, &ReadError::Damaged { base: from, at: slice.at }));
+            return Ok(None);
         }
         let is_compacted =
             has_gap || headers.iter().any(|it| it.record_count() != it.offset_count());
@@ -176,7 +198,7 @@ impl Partition {
             read.slice(..len)
         };
         self.env.yield_now().await;
-        Ok(LocalBatches { bytes, headers, is_compacted })
+        Ok(Some(LocalBatches { bytes, headers, is_compacted }))
     }
 
     pub async fn aborted_between(

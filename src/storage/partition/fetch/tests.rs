@@ -22,6 +22,7 @@ use crate::partition::list_offsets::ListOffsetsParams;
 use crate::protocol::records::batch::Batch;
 use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
 use crate::protocol::records::control::ControlType;
+use crate::remote::buffers::BlockBuffers;
 use crate::types::{DirectoryId, ProducerId, TopicId};
 
 const DIRECTORY: &str = "/data";
@@ -134,6 +135,34 @@ impl Hosted {
         self.1.disk().set_calls_waiting(false);
         read
     }
+
+    /// Compacts the log, and begins another `read` each time that the compaction waits for the disk.
+    async fn read_at_each_step<F: Future>(&self, read: impl Fn() -> F) -> Vec<F::Output> {
+        let disk = self.1.disk();
+        let mut compaction = pin!(self.compact());
+        let mut results = vec![];
+        let mut waiting = vec![];
+
+        poll_fn(|cx| {
+            disk.set_calls_waiting(true);
+            let step = compaction.as_mut().poll(cx);
+            disk.set_calls_waiting(false);
+
+            let mut begun = Box::pin(read());
+            match begun.as_mut().poll(cx) {
+                Poll::Ready(result) => results.push(result),
+                Poll::Pending => waiting.push(begun),
+            }
+            step
+        })
+        .await;
+
+        for begun in waiting {
+            results.push(begun.await);
+        }
+        assert!(results.len() > 4, "a replacement alone has four syncs");
+        results
+    }
 }
 
 fn time_of(segment: i64) -> i64 {
@@ -224,33 +253,30 @@ async fn a_search_by_time_that_retention_overtakes_begins_again() {
 #[tokio::test]
 async fn a_search_by_time_succeeds_at_each_step_of_a_compaction() {
     let hosted = Hosted::with_segments(3).await;
-    let disk = hosted.1.disk();
-    let mut compaction = pin!(hosted.compact());
-    let mut results = vec![];
-    let mut waiting = vec![];
+    let search = || hosted.0.offset_for_timestamp(time_of(1), SEARCHER);
 
-    poll_fn(|cx| {
-        disk.set_calls_waiting(true);
-        let step = compaction.as_mut().poll(cx);
-        disk.set_calls_waiting(false);
-
-        let mut search = Box::pin(hosted.0.offset_for_timestamp(time_of(1), SEARCHER));
-        match search.as_mut().poll(cx) {
-            Poll::Ready(result) => results.push(result),
-            Poll::Pending => waiting.push(search),
-        }
-        step
-    })
-    .await;
-
-    for search in waiting {
-        results.push(search.await);
-    }
-    assert!(results.len() > 4, "a replacement alone has four syncs");
-    for result in results {
+    for result in hosted.read_at_each_step(search).await {
         assert_eq!(result.unwrap().unwrap().offset, Offset(3));
     }
     assert!(hosted.0.lock().damage_reported.is_empty());
+}
+
+#[tokio::test]
+async fn an_upload_of_one_segment_succeeds_at_each_step_of_its_merge() {
+    let hosted = Hosted::with_segments(3).await;
+    hosted.elect(NodeId(1), 1);
+    let buffers = BlockBuffers::default();
+    let upload = || hosted.0.read_block(LeaderEpoch(1), Offset(0)..Offset(3), &buffers);
+
+    for result in hosted.read_at_each_step(upload).await {
+        let headers = result.unwrap().headers;
+        assert_eq!(headers[0].base_offset(), Offset(0));
+        assert!(headers.iter().all(|header| header.next_offset() <= Offset(3)));
+    }
+
+    let state = hosted.0.lock();
+    assert_eq!(state.log.segment_of(Offset(0)), (Offset(0), Offset(6)), "the segments are merged");
+    assert!(state.reported.is_empty() && state.damage_reported.is_empty());
 }
 
 #[tokio::test]
