@@ -9,6 +9,7 @@ use std::time::Duration;
 use ottla::env::net::{Conn, Net};
 use ottla::protocol::api::ApiKey;
 use ottla::protocol::frame::RequestFrame;
+use ottla::protocol::messages::metadata_request::MetadataRequest;
 use ottla::protocol::messages::produce_request::{ProduceRequest, TopicProduceData};
 use ottla::protocol::messages::write_txn_markers_request::WriteTxnMarkersRequest;
 use ottla::protocol::records::batch::Batch;
@@ -54,8 +55,9 @@ impl Nemesis {
         let frame = RequestFrame::decode(request.frame.slice(4..)).ok()?;
         // A partition that has let the producer expire takes the echo for a new batch.
         let forgets_producers = self.plan.producers_expire();
-        let condition =
-            condition(frame, &|topic| forgets_producers || self.may_be_recreated(topic))?;
+        let may_forget_batch =
+            |topic: &TopicProduceData| forgets_producers || self.may_be_recreated(topic);
+        let condition = condition(frame, &self.plan, &may_forget_batch)?;
         let after_ms_max = *fault.prng.pick(&[10, 1000, 3000, 10_000]);
         let after_ms = fault.prng.between(0..after_ms_max);
         Some(Echo { condition, request: request.clone(), after_ms })
@@ -95,6 +97,7 @@ async fn send(world: World, echo: Received) -> io::Result<()> {
 /// `None` if no broker could tell the echo from a new request.
 fn condition(
     request: RequestFrame,
+    plan: &Plan,
     may_forget_batch: &dyn Fn(&TopicProduceData) -> bool,
 ) -> Option<Condition> {
     match request.api {
@@ -103,6 +106,11 @@ fn condition(
             // A new topic of the same name knows nothing of the batch.
             let is_known = !request.topic_data.iter().any(may_forget_batch);
             (is_known && is_idempotent(request)).then_some(Condition::AfterSuccess)
+        }
+
+        ApiKey::Metadata => {
+            let request: MetadataRequest = request.body().ok()?;
+            (!may_create_deleted_topic(plan, &request)).then_some(Condition::Always)
         }
 
         // Before transaction version 2, all transactions of a producer have the same epoch.
@@ -163,6 +171,12 @@ fn is_recreated(plan: &Plan, name: &str) -> bool {
     (0..plan.models.len()).any(of_model) || planned.is_some_and(|topic| plan.is_deleted(topic))
 }
 
+/// Whether a late copy of `request` could create a topic again that its owner has deleted since.
+fn may_create_deleted_topic(plan: &Plan, request: &MetadataRequest) -> bool {
+    let mut names = request.topics.iter().flatten().filter_map(|topic| topic.name.as_ref());
+    request.allow_auto_topic_creation && names.any(|name| is_recreated(plan, name))
+}
+
 fn is_idempotent(request: ProduceRequest) -> bool {
     let has_producer = |records: Records| {
         let Records::Bytes(mut bytes) = records else { return false };
@@ -175,12 +189,35 @@ fn is_idempotent(request: ProduceRequest) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use ottla::protocol::messages::metadata_request::MetadataRequestTopic;
+    use ottla::protocol::wire::Text;
+
     use super::*;
+
+    fn plan_with_model() -> Plan {
+        let mut plans = (0..100).map(|seed| Plan::draw_without_story(seed, 4000, 1));
+        plans.find(|plan| !plan.models.is_empty() && !plan.is_deleted(0)).unwrap()
+    }
+
+    #[test]
+    fn metadata_is_echoed_unless_it_may_create_a_deleted_topic() {
+        let plan = plan_with_model();
+        let may_create = |name: &str, allow_auto_topic_creation| {
+            let topic = MetadataRequestTopic { name: Some(Text::new(name)), ..Default::default() };
+            let topics = Some(vec![topic]);
+            let request =
+                MetadataRequest { topics, allow_auto_topic_creation, ..Default::default() };
+            may_create_deleted_topic(&plan, &request)
+        };
+
+        assert!(may_create("model-0-1", true));
+        assert!(!may_create("model-0-1", false));
+        assert!(!may_create(&plan.topics[0].name, true));
+    }
 
     #[test]
     fn a_model_keeps_echoes_only_from_its_own_topics() {
-        let mut plans = (0..100).map(|seed| Plan::draw_without_story(seed, 4000, 1));
-        let plan = plans.find(|plan| !plan.models.is_empty() && !plan.is_deleted(0)).unwrap();
+        let plan = plan_with_model();
 
         assert!(is_recreated(&plan, "model-0-1"));
         assert!(!is_recreated(&plan, &plan.topics[0].name));
