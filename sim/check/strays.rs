@@ -2,7 +2,8 @@
 //! soon after its start (`BackgroundWorkDone`). No retention would ever reach it as a stray.
 //!
 //! A stray may stay if the broker cannot know that it is dispensable: its metadata log has lost the
-//! record of the removal, the partition had no leader, or an earlier process has renamed the log.
+//! record of the removal, the partition had no leader or an unclean election, or an earlier process
+//! has renamed the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -32,6 +33,9 @@ struct State {
     image: Arc<MetadataImage>,
     /// The replicas that nodes have had, and have no more.
     departures: BTreeMap<(usize, TopicIdPartition), Departure>,
+    /// After an unclean election, a stray may have records that its partition has lost. That also
+    /// holds if the election came before the replica's removal, while its node was down.
+    elected_uncleanly: BTreeSet<TopicIdPartition>,
     /// The processes that were not judged yet, by their nodes.
     starts: BTreeMap<usize, Start>,
 }
@@ -41,8 +45,6 @@ struct Departure {
     record_min: Offset,
     /// In each image from this end on, the topic is deleted, or the partition has a leader.
     dispensable_from: Option<Offset>,
-    /// After an unclean election the stray may have records that the partition has lost.
-    is_elected_uncleanly: bool,
 }
 
 struct Start {
@@ -70,12 +72,17 @@ impl StrayChecker {
                 let now = image.partition(topic.id, index);
                 let is_gone = |id| now.is_none_or(|now| !now.replicas.contains(id));
                 for id in partition.replicas.iter().filter(|id| is_gone(*id)) {
-                    let departure = Departure {
-                        record_min: before.provenance.end,
-                        dispensable_from: None,
-                        is_elected_uncleanly: false,
-                    };
+                    let departure =
+                        Departure { record_min: before.provenance.end, dispensable_from: None };
                     state.departures.entry((node_of(*id), (topic.id, index))).or_insert(departure);
+                }
+            }
+        }
+
+        for topic in image.topics.values() {
+            for (&index, partition) in topic.partitions.iter() {
+                if partition.leader_recovery_state == LeaderRecoveryState::Recovering {
+                    state.elected_uncleanly.insert((topic.id, index));
                 }
             }
         }
@@ -87,8 +94,6 @@ impl StrayChecker {
             let since = departure.dispensable_from.unwrap_or(image.provenance.end);
 
             departure.dispensable_from = is_dispensable.then_some(since);
-            departure.is_elected_uncleanly |= partition
-                .is_some_and(|now| now.leader_recovery_state == LeaderRecoveryState::Recovering);
         }
     }
 
@@ -155,7 +160,7 @@ impl State {
                 && dir.to_string_lossy().contains(&format!("-{index}."));
 
             is_this
-                && !departure.is_elected_uncleanly
+                && !self.elected_uncleanly.contains(&(topic, index))
                 && start.metadata_start <= departure.record_min
                 && departure.dispensable_from.is_some_and(|end| Some(end) <= first_end)
         })
