@@ -48,7 +48,8 @@ const WITH_PATIENT_LEAK_CHECK: f64 = 0.05;
 const BYTES_PER_MEMBER: usize = 48 << 10;
 
 /// The fetch of a follower keeps its memory while it waits, so with less the followers take turns.
-const BYTES_OF_FOLLOWERS: usize = 64 << 10;
+/// This must also suffice if they have no sessions, and name all their partitions in each fetch.
+const BYTES_OF_FOLLOWERS: usize = 96 << 10;
 
 /// About so many connections of the other nodes count for `max.connections`.
 const CONNECTIONS_OF_NODES: usize = 3;
