@@ -26,7 +26,8 @@
 //! - A reassignment: those of a removed replica, if an unfenced replica that stayed had written
 //!   them. That one may be damaged.
 //! - `unclean.leader.election.enable`, an unclean ElectLeaders: those of earlier leader epochs.
-//! - `flush.messages` above 1: any, after a power loss or a failed sync.
+//! - `flush.messages` above 1: any, after a power loss or a failed sync. If only one node has that
+//!   option, only those that this node removes.
 //!
 //! `docs/durability.md` has the cases in which the rule cannot hold. `check/last_copy/limits.rs`
 //! recognizes them, and `--json` counts them under `coverage`. The metadata log, the pruning of
@@ -75,6 +76,8 @@ const DAMAGED_OBJECTS: &str = "objects damaged";
 pub struct LastCopyChecker {
     world: World,
     nodes: usize,
+    /// The node whose own file has it sync no topic for each record.
+    relaxed_node: Option<usize>,
     budget: Budget,
     /// With a budget the run goes on, because the other invariants name a cause more exactly.
     ends_run: bool,
@@ -107,6 +110,7 @@ impl LastCopyChecker {
         Arc::new(LastCopyChecker {
             world: world.clone(),
             nodes: plan.nodes.len(),
+            relaxed_node: plan.relaxed_node(),
             budget: budget.clone(),
             ends_run: plan.has_no_budget,
             state: Mutex::new(State { requests: Requests::of(plan), ..State::default() }),
@@ -227,9 +231,13 @@ impl LastCopyChecker {
         }
         *state.counts.entry(CHECKED.to_owned()).or_default() += 1;
 
+        let mut requested = state.requests.about(id.0, &ledger.name);
+        requested.relaxed_syncs |=
+            self.relaxed_node.is_some_and(|node| source.node() == Some(node));
+
         let clocks = (0..self.nodes).map(|node| self.world.clock(node).wall_ms());
         let circumstances = Circumstances {
-            requested: state.requests.about(id.0, &ledger.name),
+            requested,
             registration: state.image.partition(id.0, id.1).map(Arc::as_ref),
             node: source.node(),
             wall_ms: clocks.fold(state.wall_ms, i64::max),
