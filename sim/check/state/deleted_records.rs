@@ -22,7 +22,15 @@ impl State {
         };
         for &id in partition.replicas.iter().filter(|id| image.active_epoch(**id).is_some()) {
             // A replica whose disk was replaced has nothing to bring back.
-            if let Some(follower) = self.logs.get_mut(&Log { node: node_of(id), ..leader }) {
+            let Some(follower) = self.logs.get_mut(&Log { node: node_of(id), ..leader }) else {
+                continue;
+            };
+
+            // The leader knows only the start in the follower's last fetch, as in Kafka. Until the
+            // follower is in sync, it may have begun again at an earlier offset since.
+            let may_have_begun_again =
+                !partition.isr.contains(&id) && start <= follower.replica.abandoned_start;
+            if !may_have_begun_again {
                 follower.replica.on_records_deleted(start)?;
             }
         }

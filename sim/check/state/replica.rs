@@ -42,6 +42,9 @@ pub struct Replica {
     pub durable_end: Offset,
     acknowledged_end: Offset,
     deleted_end: Offset,
+    /// The highest start that the log has had before a truncation moved its start back. A new
+    /// follower does that if the leader's start is within a batch.
+    pub abandoned_start: Offset,
     /// Where a client wants the log to begin: a crash may find it there.
     requested_start: Offset,
     /// Segments before it are to go by retention, and may be gone.
@@ -80,6 +83,7 @@ impl Replica {
             durable_end: Offset(0),
             acknowledged_end: Offset(0),
             deleted_end: Offset(0),
+            abandoned_start: Offset(0),
             requested_start: Offset(0),
             expired_end: Offset(0),
             compared_end: Offset(0),
@@ -188,6 +192,9 @@ impl Replica {
         self.expired_end = self.expired_end.min(end);
         self.high_watermark = self.high_watermark.clamp(start, end);
         self.committed_end = self.committed_end.min(end);
+        if start < self.start {
+            self.abandoned_start = self.abandoned_start.max(self.start);
+        }
         (self.start, self.end) = (start, end);
         lost
     }
