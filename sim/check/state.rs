@@ -172,6 +172,7 @@ impl StateChecker {
             at: world.now(),
             running_since: runs_since,
             disk_healthy_since: disk_usual_since,
+            long_reads_until: disk.long_reads_until(),
         };
         let checked = state
             .check_policy(node, event)

@@ -76,6 +76,8 @@ struct State {
     stalled_until: Duration,
     /// A call that met a stall waits to its end, also if the disk is healed before.
     calls_held_until: Duration,
+    /// The end of the latest read that has taken time because of its size.
+    long_reads_until: Duration,
     segments_stalled_at: Duration,
     segments_stalled_until: Duration,
     stalled_calls: StalledCalls,
@@ -129,6 +131,7 @@ impl NodeDisk {
             write_time: Duration::ZERO,
             stalled_until: Duration::ZERO,
             calls_held_until: Duration::ZERO,
+            long_reads_until: Duration::ZERO,
             segments_stalled_at: Duration::ZERO,
             segments_stalled_until: Duration::ZERO,
             stalled_calls: StalledCalls::All,
@@ -266,6 +269,11 @@ impl NodeDisk {
         let state = self.state();
         let stalled_until = state.stalled_until.max(state.segments_stalled_until);
         stalled_until.max(state.calls_held_until).max(state.slow_until)
+    }
+
+    /// When the latest read of a large file has ended; in the future while one is under way.
+    pub fn long_reads_until(&self) -> Duration {
+        self.state().long_reads_until
     }
 
     /// There is room for so many bytes and any number of files.

@@ -38,6 +38,8 @@ pub struct Timing {
     pub running_since: Duration,
     /// When the disk was neither stalled nor slow any more.
     pub disk_healthy_since: Duration,
+    /// When the latest read of a large file has ended. A fetch does not look again during its read.
+    pub long_reads_until: Duration,
 }
 
 impl ExpiredFetch {
@@ -65,7 +67,8 @@ impl ExpiredFetch {
         // Its clock may be a twentieth too fast.
         let looked_at = now.at.saturating_sub(self.waited * 9 / 10);
         let ran = moved.at > looked_at.max(now.running_since).max(now.disk_healthy_since);
-        if moved.to > self.limit && ran && moved.at + WAKE_MAX < now.at {
+        let could_look_at = moved.at.max(now.long_reads_until);
+        if moved.to > self.limit && ran && could_look_at + WAKE_MAX < now.at {
             let evidence =
                 format!("{log}: {self:?} gave up at {:?}, and was not woken by {moved:?}", now.at);
             return broken(FetchWaitsOnlyForNews, evidence);
@@ -110,6 +113,21 @@ mod tests {
     fn nobody_waits_for_a_closed_segment_to_grow() {
         assert!(gives_up(0, 6, 201), "the next one is not known yet");
         assert!(!gives_up(0, 9, 301));
+    }
+
+    #[test]
+    fn a_long_read_delays_the_next_look_only_until_its_end() {
+        let is_excused = |read_until: u32| {
+            let (from, limit) = (Offset(6), Offset(6));
+            let expired =
+                ExpiredFetch { from, limit, bytes_min: 1, bytes_max: 1000, waited: 500 * MS };
+            let moved = HighWatermarkAdvance { to: Offset(9), at: 800 * MS };
+            let now = Timing { long_reads_until: read_until * MS, ..now(0) };
+            broke(expired.check(LOG, &Batches::default(), moved, now)).is_none()
+        };
+
+        assert!(is_excused(1000));
+        assert!(!is_excused(900));
     }
 
     #[test]

@@ -43,9 +43,14 @@ impl SimDisk {
         let is_long = bytes >= LONG_READ_BYTES_MIN && path.extension() == Some("log".as_ref());
         let time = self.scaled_time(bytes, READ_BYTES_PER_SECOND).min(READ_TIME_MAX);
 
-        if is_long && !time.is_zero() {
-            self.node.scheduler.sleep(time).await;
+        if !is_long || time.is_zero() {
+            return;
         }
+
+        let end = self.node.scheduler.now() + time;
+        let until = self.node.long_reads_until().max(end);
+        self.node.state().long_reads_until = until;
+        self.node.scheduler.sleep(time).await;
     }
 
     fn scaled_time(&self, bytes: u64, bytes_per_second: u64) -> Duration {
