@@ -193,7 +193,11 @@ impl State {
         let Some(cleaner) = cleaner.filter(|it| now.at >= it.looked_at + LOOK_INTERVAL) else {
             return Ok(());
         };
+
+        // With a backup, the cleaner waits for each log's upload, and that for the log's earlier calls.
+        let waits_for_store = world.store.slow_until(node) > cleaner.looked_at;
         let has_excuse = now.running_since.max(now.disk_healthy_since) >= cleaner.looked_at
+            || waits_for_store
             || !world.is_serving(node)
             || !disk.reasons().is_empty()
             || published < cleaner.metadata_end;
