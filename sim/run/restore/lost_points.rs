@@ -8,7 +8,7 @@ use ottla::server::restore::choice::{Points, Reporter, Selector, Wanted};
 
 use super::{SecondCluster, inconsistent};
 use crate::broker::source;
-use crate::check::objects::format::Catalog;
+use crate::check::objects::format::{Catalog, Point};
 use crate::check::objects::{Key, StoreReader};
 use crate::invariants::Violation;
 use crate::plan::store::STORE_URL;
@@ -44,6 +44,17 @@ pub(super) async fn check(cluster: &SecondCluster, prng: &mut Prng) -> Result<bo
 
     // After a clock went back, an earlier point may have the very time that was asked for.
     if at == Some(taken.time_ms) {
+        return Ok(true);
+    }
+
+    // After a clock went back, an intact point before the lost one may be later than that time. A
+    // search by time ends at such a point, with or without the loss.
+    let next =
+        store.with_objects(|objects| StoreReader(objects).load(Key::Point(taken.number + 1)));
+    if let (Some(at), Ok(Point { id: next, .. })) = (at, next)
+        && next.number < meant.number
+        && next.time_ms > at
+    {
         return Ok(true);
     }
 
