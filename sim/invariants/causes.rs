@@ -33,6 +33,8 @@
 //!   or a failed sync in the run.
 //! - **A clock jumps, or the leader changes**. Excused: A LogAppendTime that falls. Cause: A clock
 //!   jumped in the run, or a term ended.
+//! - **A clock jumps, or the leader changes**. Excused: A restore that passes over a lost point.
+//!   Cause: An intact point before that one is later than the time that was asked for.
 //! - **A tiered log's leader restarts**. Excused: A lower start than it has named. Cause: The
 //!   manifest did not have the higher one.
 //! - **Several replicas of a partition, or its only one**. Excused: What a damaged log lacks.
@@ -49,6 +51,8 @@
 //!   sweep. Cause: The file was removed or emptied.
 //! - **A stop overtakes the deletion of a log**. Excused: A stop that is not clean, in
 //!   `run/operator.rs`. Cause: This node has renamed a log for its deletion during that stop.
+//! - **A deletion finds no space**. Excused: A deletion that does not end, in `run/leaks.rs`; the
+//!   last stop is left out. Cause: This process has met a shortage, and the plan has large files.
 //!
 //! Four things are no excuses, because Kafka's protocol specifies them:
 //!

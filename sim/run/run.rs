@@ -37,6 +37,7 @@ use crate::fields::{Fields, Seen};
 use crate::history::{Entry, HistoryEvent};
 use crate::idle;
 use crate::lasting::{self, Scene};
+use crate::leaks;
 use crate::nemesis::Nemesis;
 use crate::operator::{Operator, Restart};
 use crate::plan::fault::{Class, Fault, PlannedFault};
@@ -291,7 +292,8 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     if budget.is_intact() {
         settle(&world, &plan, &observers).await?;
     }
-    if plan.last_stop {
+    let has_late_deletion = |node| leaks::has_late_deletion(&world, &plan, node);
+    if plan.last_stop && !(0..plan.nodes.len()).any(has_late_deletion) {
         stop_nodes(&world, &operator, &nodes).await?;
     }
     kill_at_end(&world, &plan);
