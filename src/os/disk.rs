@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use bytes::{Bytes, BytesMut};
-use rustix::io::Errno;
 use tokio::runtime;
 
 use super::files::{CloseRecent, Files, Handle};
 use super::lock::TokioLock;
 use super::sys::{NATIVE, Source, System};
+use super::transfer::{self, ReadCall, WriteCall};
 use crate::env::disk::{Disk, Entry, File, Open, SleepingCalls, Space, write_zeroes};
 
 /// The size of the first read. Most small files are not longer.
@@ -123,13 +123,15 @@ impl Disk for TokioDisk {
     /// thread, like their names: handing that over would cost more than waiting for it.
     async fn read(&self, path: &Path, len_max: u32) -> io::Result<Bytes> {
         let mut bytes = BytesMut::new();
-        let found = {
+        let first_read = {
             let file = self.system().open_to_look(path)?;
-            read(self.system(), &file, 0, SMALL_BYTES.min(len_max), &mut bytes, Source::Device)
+            let calls = FileCalls { system: self.system(), file: &file };
+            transfer::fill_from_device(&calls, 0, SMALL_BYTES.min(len_max), &mut bytes)
         };
-        if found.is_ok_and(|count| count < SMALL_BYTES) {
+        if first_read.is_ok() && bytes.len() < SMALL_BYTES as usize {
             return Ok(bytes.freeze());
         }
+
         self.open(path, Open::Existing)?.read_at(0, len_max).await
     }
 
@@ -259,18 +261,17 @@ impl File for TokioFile {
 
     fn write_at(&self, at: u64, parts: &[IoSlice<'_>]) -> io::Result<()> {
         let descriptor = self.0.descriptor_to_write()?;
-        let outcome = self.0.call(|| write_all(&descriptor, at, parts));
+        let mut calls = FileCalls { system: self.system(), file: &descriptor };
+        let outcome = self.0.call(|| transfer::write_all(&mut calls, at, parts));
         let len: u64 = parts.iter().map(|part| part.len() as u64).sum();
         self.0.wrote(descriptor, Some(at..at.saturating_add(len)));
         outcome
     }
 
     fn try_read_at(&self, at: u64, len_max: u32, into: &mut BytesMut) -> io::Result<Option<u32>> {
-        match read(self.system(), &*self.0.descriptor()?, at, len_max, into, Source::Cache) {
-            Ok(count) => Ok(Some(count)),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
-            Err(error) => Err(error),
-        }
+        let descriptor = self.0.descriptor()?;
+        let calls = FileCalls { system: self.system(), file: &descriptor };
+        Ok(transfer::read_cached(&calls, at, len_max, into))
     }
 
     async fn read_at(&self, at: u64, len_max: u32) -> io::Result<Bytes> {
@@ -284,8 +285,8 @@ impl File for TokioFile {
         // Even a read from the cache alone starts the read-ahead, unless it is far from the last.
         let is_bulk = len_max > READ_AHEAD_FOR_BYTES_MAX && permits.bulk.is_in_force();
         let is_cold = is_bulk && !is_cached(system, &descriptor, at + u64::from(len_max) - 1);
-        let mut is_whole =
-            !is_cold && fill(system, &descriptor, at, len_max, &mut bytes, Source::Cache)?;
+        let calls = FileCalls { system, file: &descriptor };
+        let mut is_whole = !is_cold && transfer::fill_from_cache(&calls, at, len_max, &mut bytes);
 
         while !is_whole {
             let read_len = bytes.len() as u32;
@@ -300,8 +301,8 @@ impl File for TokioFile {
                 let own = is_bulk.then(|| handle.open_again().ok()).flatten();
                 own.iter().for_each(|own| system.stop_read_ahead(own));
 
-                let file = own.as_ref().unwrap_or(&descriptor);
-                fill(system, file, at, len, &mut bytes, Source::Device).map(|_| bytes)
+                let calls = FileCalls { system, file: own.as_ref().unwrap_or(&descriptor) };
+                transfer::fill_from_device(&calls, at, len, &mut bytes).map(|()| bytes)
             };
             bytes = permits.reads.run(read).await?;
             // The file may have been truncated meanwhile.
@@ -348,90 +349,33 @@ impl File for TokioFile {
     }
 }
 
-fn write_all(file: &fs::File, mut at: u64, mut parts: &[IoSlice<'_>]) -> io::Result<()> {
-    /// The most parts that Linux accepts in one call.
-    const PARTS_MAX: usize = 1024;
-    let mut written = 0;
-    loop {
-        while let Some(first) = parts.first() {
-            if written < first.len() {
-                break;
-            }
-            written -= first.len();
-            parts = &parts[1..];
-        }
-        let Some(first) = parts.first() else { return Ok(()) };
-        let outcome = if written > 0 {
-            rustix::io::pwrite(file, &first[written..], at)
-        } else {
-            rustix::io::pwritev(file, &parts[..parts.len().min(PARTS_MAX)], at)
-        };
-        match outcome {
-            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-            Ok(count) => {
-                at += count as u64;
-                written += count;
-            }
-            Err(Errno::INTR) => {}
-            Err(error) => return Err(error.into()),
-        }
+/// The single reads and writes of one descriptor.
+struct FileCalls<'a> {
+    system: &'static dyn System,
+    file: &'a fs::File,
+}
+
+impl ReadCall for FileCalls<'_> {
+    fn read(&self, at: u64, len_max: u32, into: &mut BytesMut, source: Source) -> io::Result<u32> {
+        into.reserve(len_max as usize);
+        let spare = &mut into.spare_capacity_mut()[..len_max as usize];
+        let count = self.system.read_at(self.file, spare, at, source)?;
+
+        // SAFETY: `System` promises that it has filled that many bytes behind the old length.
+        unsafe { into.set_len(into.len() + count) };
+        Ok(count as u32)
     }
 }
 
-/// Appends up to `len_max` bytes; 0 at the end of the file.
-fn read(
-    system: &dyn System,
-    file: &fs::File,
-    at: u64,
-    len_max: u32,
-    into: &mut BytesMut,
-    source: Source,
-) -> io::Result<u32> {
-    if len_max == 0 {
-        return Ok(0);
-    }
-    into.reserve(len_max as usize);
-    let spare = &mut into.spare_capacity_mut()[..len_max as usize];
-    loop {
-        match system.read_at(file, spare, at, source) {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-            Ok(count) => {
-                // SAFETY: `System` promises that it has filled that many bytes behind the old length.
-                unsafe { into.set_len(into.len() + count) };
-                return Ok(count as u32);
-            }
-        }
+impl WriteCall for FileCalls<'_> {
+    fn write(&mut self, at: u64, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+        Ok(rustix::io::pwritev(self.file, parts, at)?)
     }
 }
 
 /// Whether the byte at `at` can be read without a wait for the device.
 pub(super) fn is_cached(system: &dyn System, file: &fs::File, at: u64) -> bool {
-    let read = system.read_at(file, &mut [MaybeUninit::uninit()], at, Source::Cache);
-    !read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
-}
-
-/// Reads until `bytes` holds `len` bytes from `at` or the file ends; false when it would wait.
-fn fill(
-    system: &dyn System,
-    file: &fs::File,
-    at: u64,
-    len: u32,
-    bytes: &mut BytesMut,
-    source: Source,
-) -> io::Result<bool> {
-    while bytes.len() < len as usize {
-        let remaining = len - bytes.len() as u32;
-        match read(system, file, at + bytes.len() as u64, remaining, bytes, source) {
-            Ok(0) => break,
-            Ok(_) => {}
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock && source == Source::Cache => {
-                return Ok(false);
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(true)
+    system.read_at(file, &mut [MaybeUninit::uninit()], at, Source::Cache).is_ok_and(|len| len > 0)
 }
 
 #[cfg(test)]

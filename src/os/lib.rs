@@ -14,9 +14,10 @@
 //!
 //! 1. This file builds the runtime, and the threads for long work. `urgent` keeps votes and
 //!    heartbeats apart from clients.
-//! 2. `disk` reads and writes the page cache. `files` bounds the open files, and `permits` the
-//!    threads of one log directory. `blocking` and `spare_worker` keep a worker free while writes
-//!    block. `bulk` keeps the device's queue short for small syncs.
+//! 2. `disk` reads and writes the page cache, and `transfer` says what the kernel's answers mean.
+//!    `files` bounds the open files, and `permits` the threads of one log directory. `blocking` and
+//!    `spare_worker` keep a worker free while writes block. `bulk` keeps the device's queue short
+//!    for small syncs.
 //! 3. `net` opens sockets, with `resolver` for names. `halves` has the two directions of a
 //!    connection, `tls` encrypts them, and `send` passes a file to a socket without a copy.
 //! 4. `store` has the object stores of three clouds, and one in a directory.
@@ -83,6 +84,8 @@ mod store;
 #[doc(hidden)]
 pub mod sys;
 mod tls;
+#[doc(hidden)]
+pub mod transfer;
 mod urgent;
 mod usage;
 

@@ -78,7 +78,8 @@ pub unsafe trait System: Sync {
     /// Reserves space without writing it. `Unsupported` if that cannot be done.
     fn allocate(&self, file: &File, len: u64) -> io::Result<()>;
 
-    /// Returns the number of bytes that it has put at the start of `into`; 0 at the end of the file.
+    /// Returns the number of bytes that it has put at the start of `into`. `transfer` says what
+    /// each answer means.
     fn read_at(
         &self,
         file: &File,

@@ -138,7 +138,7 @@ pub trait File: Clone + Send + Sync + 'static {
     fn write_at(&self, at: u64, parts: &[IoSlice<'_>]) -> io::Result<()>;
 
     /// Reads from the page cache only. Appends at most `len_max` bytes to `into`, and returns how many; 0
-    /// at the end of the file. `None` if it would have to wait for the device.
+    /// only at the end of the file. `None` if only `read_at` can answer, which may also be so at the end.
     fn try_read_at(&self, at: u64, len_max: u32, into: &mut BytesMut) -> io::Result<Option<u32>>;
 
     /// Reads, and waits for the device if necessary. The result is shorter than `len_max` only at the end
