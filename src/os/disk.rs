@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::io::{self, IoSlice};
-use std::mem::MaybeUninit;
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -284,7 +283,8 @@ impl File for TokioFile {
 
         // Even a read from the cache alone starts the read-ahead, unless it is far from the last.
         let is_bulk = len_max > READ_AHEAD_FOR_BYTES_MAX && permits.bulk.is_in_force();
-        let is_cold = is_bulk && !is_cached(system, &descriptor, at + u64::from(len_max) - 1);
+        let end = at + u64::from(len_max);
+        let is_cold = is_bulk && !system.are_cached(&descriptor, end - 1..end);
         let calls = FileCalls { system, file: &descriptor };
         let mut is_whole = !is_cold && transfer::fill_from_cache(&calls, at, len_max, &mut bytes);
 
@@ -371,11 +371,6 @@ impl WriteCall for FileCalls<'_> {
     fn write(&mut self, at: u64, parts: &[IoSlice<'_>]) -> io::Result<usize> {
         Ok(rustix::io::pwritev(self.file, parts, at)?)
     }
-}
-
-/// Whether the byte at `at` can be read without a wait for the device.
-pub(super) fn is_cached(system: &dyn System, file: &fs::File, at: u64) -> bool {
-    system.read_at(file, &mut [MaybeUninit::uninit()], at, Source::Cache).is_ok_and(|len| len > 0)
 }
 
 #[cfg(test)]

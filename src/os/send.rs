@@ -4,7 +4,6 @@
 //! sendfile may wait for the device, and block all other tasks of its thread. So bytes that are not in the
 //! cache are first read on another thread, which brings them into the cache.
 
-use std::fs;
 use std::io;
 use std::os::fd::AsFd;
 
@@ -12,17 +11,13 @@ use bytes::BytesMut;
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 
-use super::disk::{TokioFile, is_cached};
+use super::disk::TokioFile;
 use super::halves::TokioWriter;
-use super::sys::System;
 use super::tls::WRITE_BYTES_MAX;
 use crate::env::disk::File;
 
 /// The most bytes in one call, because the other tasks of the thread wait meanwhile.
 const SEND_BYTES_MAX: u64 = 1 << 20;
-/// To find out whether data is cached, one byte of this many is read. Linux reads ahead this much at a
-/// time.
-const PROBE_EVERY: u64 = 128 << 10;
 
 /// Sends some of the `len` bytes at `at`, at least one.
 pub async fn send(to: &TcpStream, file: &TokioFile, at: u64, len: u64) -> io::Result<u64> {
@@ -30,7 +25,7 @@ pub async fn send(to: &TcpStream, file: &TokioFile, at: u64, len: u64) -> io::Re
     loop {
         to.writable().await?;
         let descriptor = file.descriptor()?;
-        if !are_cached(file.system(), &descriptor, at, len) {
+        if !file.system().are_cached(&descriptor, at..at + len) {
             file.read_at(at, len as u32).await?;
         }
         let send = || file.system().send_file(to.as_fd(), &descriptor, at, len as usize);
@@ -62,12 +57,4 @@ pub async fn send_encrypted(
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     Ok(to.write(&chunk).await? as u64)
-}
-
-/// Whether the bytes are probably in the cache. Only samples are checked.
-fn are_cached(system: &dyn System, file: &fs::File, at: u64, len: u64) -> bool {
-    // The last byte comes first, because a miss behind the last read would start the read-ahead.
-    let last = at + len - 1;
-    let mut samples = [last].into_iter().chain((at..last).step_by(PROBE_EVERY as usize));
-    samples.all(|at| is_cached(system, file, at))
 }

@@ -88,6 +88,9 @@ pub unsafe trait System: Sync {
         source: Source,
     ) -> io::Result<usize>;
 
+    /// Whether these bytes, at least one, can probably be read without a wait for the device.
+    fn are_cached(&self, file: &File, bytes: Range<u64>) -> bool;
+
     /// Drops the synced pages of these bytes, or of the whole file, from the cache, if the system can.
     fn drop_pages(&self, file: &File, bytes: Option<Range<u64>>) -> io::Result<()>;
 
@@ -144,4 +147,16 @@ pub unsafe trait System: Sync {
 
     /// The one of `candidates` that has opened the connection from `client` to a port of this machine.
     fn owner_of_connection(&self, client: SocketAddr, candidates: &[Pid]) -> Option<Pid>;
+}
+
+/// Whether the kernel or a sandbox lacks the call. A filter of system calls answers with either of
+/// these, and a failing device with neither.
+pub(crate) fn is_missing(error: Errno) -> bool {
+    matches!(error, Errno::NOSYS | Errno::PERM)
+}
+
+/// Whether the call is missing, or this file system cannot do what it asks. That must not decide
+/// about a sync, which may pass such an error on from the device.
+pub(crate) fn is_unsupported(error: Errno) -> bool {
+    is_missing(error) || matches!(error, Errno::OPNOTSUPP | Errno::INVAL)
 }

@@ -1,7 +1,7 @@
 //! Linux's own calls. No other file makes one, or reads `/proc`: `tests/tidy.rs` holds that.
 
 use std::collections::BTreeSet;
-use std::ffi::{OsString, c_long};
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
 use std::mem::MaybeUninit;
@@ -14,7 +14,7 @@ use std::path::Path;
 use std::process::Command;
 
 use rustix::fs::{Advice, FallocateFlags, FileType, FlockOperation, Mode, OFlags, RawDir};
-use rustix::io::{Errno, ReadWriteFlags};
+use rustix::io::Errno;
 use rustix::process::{Pid, Signal};
 
 use super::{MemoryLimit, ProcessEntry, ProcessUsage, Source, System};
@@ -22,6 +22,7 @@ use crate::env::disk::Entry;
 
 mod cgroup;
 mod procfs;
+mod reads;
 mod syncfs;
 
 /// Holds the names of a whole log, mostly.
@@ -79,7 +80,6 @@ unsafe impl System for Linux {
         }
     }
 
-    /// `preadv2`. That of rustix takes only initialized memory, and zeroing it would be a second pass over each read.
     fn read_at(
         &self,
         file: &File,
@@ -87,34 +87,11 @@ unsafe impl System for Linux {
         at: u64,
         source: Source,
     ) -> io::Result<usize> {
-        let parts = [libc::iovec { iov_base: into.as_mut_ptr().cast(), iov_len: into.len() }];
-        let flags = match source {
-            Source::Cache => ReadWriteFlags::NOWAIT,
-            Source::Device => ReadWriteFlags::empty(),
-        };
+        reads::read_at(file, into, at, source)
+    }
 
-        // SAFETY: `file` is open, and the kernel writes only within `into`, which is borrowed for the call.
-        let count = unsafe {
-            libc::syscall(
-                libc::SYS_preadv2,
-                file.as_raw_fd() as c_long,
-                parts.as_ptr(),
-                parts.len(),
-                // The position takes two words. A kernel of 64 bits reads only the first.
-                at as c_long,
-                (at >> 32) as c_long,
-                flags.bits() as c_long,
-            )
-        };
-
-        usize::try_from(count).map_err(|_| {
-            let error = io::Error::last_os_error();
-            let is_unknown = Errno::from_io_error(&error) == Some(Errno::OPNOTSUPP);
-            match source {
-                Source::Cache if is_unknown => io::ErrorKind::WouldBlock.into(),
-                Source::Cache | Source::Device => error,
-            }
-        })
+    fn are_cached(&self, file: &File, bytes: Range<u64>) -> bool {
+        reads::are_cached(file, bytes)
     }
 
     fn drop_pages(&self, file: &File, bytes: Option<Range<u64>>) -> io::Result<()> {
@@ -240,6 +217,11 @@ unsafe impl System for Linux {
     fn owner_of_connection(&self, client: SocketAddr, candidates: &[Pid]) -> Option<Pid> {
         procfs::owner_of_connection(client, candidates)
     }
+}
+
+/// The error of this thread's last call through the C library.
+fn last_error() -> Errno {
+    Errno::from_io_error(&io::Error::last_os_error()).unwrap_or(Errno::IO)
 }
 
 /// The time of the access would be written to the inode of each file that a start reads.

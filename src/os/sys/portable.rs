@@ -69,6 +69,10 @@ unsafe impl System for Portable {
         Ok(filled.len())
     }
 
+    fn are_cached(&self, _file: &File, _bytes: Range<u64>) -> bool {
+        false
+    }
+
     fn drop_pages(&self, _file: &File, _bytes: Option<Range<u64>>) -> io::Result<()> {
         Ok(())
     }
