@@ -111,7 +111,9 @@ impl DiskReserve {
     pub fn refill(&self) -> io::Result<()> {
         let mut remaining = self.files_remaining();
         let disk = self.env.disk();
-        let file_bytes = file_bytes(&disk.space(&self.directory)?);
+        // Records are rejected until the reserve is there, also if the disk's size is unknown.
+        let file_bytes =
+            disk.space(&self.directory).map_or(FILE_BYTES_MAX, |space| file_bytes(&space));
         for number in 0..FILES {
             let path = self.path(number);
             let filled = disk.open(&path, Open::OrCreate).and_then(|file| match file.len()? {

@@ -22,6 +22,7 @@ use crate::log::checkpoint::{CompletedCheckpoint, LogCheckpoint};
 use crate::log::deletion::{Measurements, SegmentDeletion};
 use crate::log::producer_state::ProducerStates;
 use crate::log::read::ReadError;
+use crate::log::write_error::is_disk_full;
 use crate::partition::fetch::FetchError;
 use crate::partition::{Partition, Unavailable};
 use crate::types::{LeaderEpoch, Offset};
@@ -268,7 +269,7 @@ impl Partition {
             match written {
                 Err(error)
                     if self.flusher.reserve().release_if_full(&error, ReserveUse::Essential) => {}
-                Err(error) if error.kind() == io::ErrorKind::StorageFull => return Ok(()),
+                Err(error) if is_disk_full(&error) => return Ok(()),
                 written => return self.flusher.check_sync(written?.sync().await),
             }
         }

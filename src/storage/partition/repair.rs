@@ -100,8 +100,11 @@ impl Partition {
     /// A repair must not be the reason that a disk is full.
     pub(super) fn check_room(&self, bytes: u64) -> Result<(), RepairError> {
         let needed = bytes + SPARE_BYTES;
-        let space = self.env.disk().space(self.flusher.directory())?;
-        match self.flusher.reserve().is_intact() && space.usable_bytes >= needed {
+        let space = self.env.disk().space(self.flusher.directory());
+        // If the disk does not tell its space, only the writes can show that it is full.
+        let is_scarce = space.is_ok_and(|space| space.usable_bytes < needed);
+
+        match self.flusher.reserve().is_intact() && !is_scarce {
             true => Ok(()),
             false => Err(RepairError::NoRoom(needed)),
         }
