@@ -13,7 +13,7 @@ use tokio::runtime;
 
 use super::files::{CloseRecent, Files, Handle};
 use super::lock::TokioLock;
-use super::sys::{NATIVE, Source, System};
+use super::sys::{NATIVE, Source, System, is_missing};
 use super::transfer::{self, ReadCall, WriteCall};
 use crate::env::disk::{Disk, Entry, File, Open, SleepingCalls, Space, write_zeroes};
 
@@ -93,8 +93,9 @@ impl Disk for TokioDisk {
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        for entry in fs::read_dir(path)? {
-            let entry = entry?;
+        // Some file systems skip names if a directory changes while it is listed.
+        let entries: Vec<fs::DirEntry> = fs::read_dir(path)?.collect::<io::Result<_>>()?;
+        for entry in entries {
             if entry.file_type()?.is_dir() {
                 self.remove_dir_all(&entry.path())?;
             } else {
@@ -157,6 +158,11 @@ impl Disk for TokioDisk {
 
     fn space(&self, dir: &Path) -> io::Result<Space> {
         let found = self.files.call(dir, || rustix::fs::statvfs(dir))?;
+        if found.f_blocks == 0 {
+            let why = "the file system does not tell its size";
+            return Err(io::Error::new(io::ErrorKind::Unsupported, why));
+        }
+
         Ok(Space {
             total_bytes: found.f_blocks.saturating_mul(found.f_frsize),
             usable_bytes: found.f_bavail.saturating_mul(found.f_frsize),
@@ -182,6 +188,14 @@ impl Disk for TokioDisk {
             }
         }
         Ok(found)
+    }
+
+    fn check_calls(&self, dir: &Path) -> io::Result<()> {
+        self.files.call(dir, || self.system().check_calls(dir))
+    }
+
+    fn remote_file_system(&self, dir: &Path) -> Option<&'static str> {
+        self.files.call(dir, || self.system().remote_file_system(dir))
     }
 
     fn lock(&self, path: &Path) -> io::Result<TokioLock> {
@@ -211,14 +225,14 @@ impl Disk for TokioDisk {
 
 /// Syncs each file and directory below `dir`. What is removed meanwhile needs no sync.
 fn sync_below(dir: &Path) -> io::Result<()> {
-    let is_missing = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
+    let is_removed = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         let synced = match path.is_dir() {
             true => sync_below(&path),
             false => fs::File::open(&path).and_then(|file| file.sync_data()),
         };
-        synced.or_else(|error| if is_missing(&error) { Ok(()) } else { Err(error) })?;
+        synced.or_else(|error| if is_removed(&error) { Ok(()) } else { Err(error) })?;
     }
     fs::File::open(dir)?.sync_all()
 }
@@ -369,7 +383,10 @@ impl ReadCall for FileCalls<'_> {
 
 impl WriteCall for FileCalls<'_> {
     fn write(&mut self, at: u64, parts: &[IoSlice<'_>]) -> io::Result<usize> {
-        Ok(rustix::io::pwritev(self.file, parts, at)?)
+        match rustix::io::pwritev(self.file, parts, at) {
+            Err(error) if is_missing(error) => Ok(rustix::io::pwrite(self.file, &parts[0], at)?),
+            outcome => Ok(outcome?),
+        }
     }
 }
 

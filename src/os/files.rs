@@ -307,11 +307,16 @@ impl Files {
         let discard = move || {
             let file = fs::File::options().write(true).open(&path);
             let is_open = files.remove(&path, |path| fs::remove_file(path))?;
-            match file {
-                // With another link the file is still somebody's backup.
-                Ok(file) if !is_open && is_removed(&file) => free(&file, &budget),
-                _ => Ok(()),
+
+            // With another link the file is still somebody's backup.
+            if let Ok(file) = file
+                && !is_open
+                && is_removed(&file)
+            {
+                // A full Btrfs may refuse a truncation. Closing the file then frees the rest.
+                _ = free(&file, &budget);
             }
+            Ok(())
         };
         offload(self.removals(root.as_deref()), discard).await
     }

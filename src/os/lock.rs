@@ -16,6 +16,9 @@ use rustix::fs::FlockOperation;
 
 use super::sys::{NATIVE, System};
 
+/// Each further attempt needs another owner that removes the file at just the wrong moment.
+const ATTEMPTS_MAX: usize = 100;
+
 #[derive(Debug)]
 pub struct TokioLock {
     path: PathBuf,
@@ -40,7 +43,7 @@ impl TokioLock {
         if held.contains(&path) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        loop {
+        for _ in 0..ATTEMPTS_MAX {
             let mut options = fs::File::options();
             let file = options.read(true).write(true).create(true).truncate(false).open(&path)?;
             system.lock(&file)?;
@@ -50,6 +53,7 @@ impl TokioLock {
                 return Ok(TokioLock { path, file: Some(file) });
             }
         }
+        Err(io::Error::other("the file system does not keep the identity of an open file"))
     }
 }
 

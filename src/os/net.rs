@@ -96,7 +96,7 @@ impl Net for TokioNet {
     async fn connect(&self, to: SocketAddr) -> io::Result<TokioConn> {
         let stream = TcpStream::connect(to).await?;
         self.borrower.on_opened(&stream);
-        TokioConn::new(stream, to)
+        Ok(TokioConn::new(stream, to))
     }
 }
 
@@ -125,16 +125,11 @@ impl Listener for TokioListener {
         Ok(())
     }
 
-    /// If a peer has closed its connection already, the next one is returned.
     async fn accept(&self) -> io::Result<TokioConn> {
         let socket = self.listening.as_ref().ok_or(io::ErrorKind::NotConnected)?;
-        loop {
-            let (stream, peer) = socket.accept().await?;
-            self.borrower.on_opened(&stream);
-            if let Ok(conn) = TokioConn::new(stream, peer) {
-                return Ok(conn);
-            }
-        }
+        let (stream, peer) = socket.accept().await?;
+        self.borrower.on_opened(&stream);
+        Ok(TokioConn::new(stream, peer))
     }
 }
 
@@ -146,13 +141,15 @@ pub struct TokioConn {
 }
 
 impl TokioConn {
-    fn new(stream: TcpStream, peer: SocketAddr) -> io::Result<TokioConn> {
-        stream.set_nodelay(true)?;
-        let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_IDLE);
-        SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
+    fn new(stream: TcpStream, peer: SocketAddr) -> TokioConn {
+        // A sandbox may lack these options, and the connection works without them.
+        _ = stream.set_nodelay(true);
+        _ = SockRef::from(&stream)
+            .set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_IDLE));
+
         let unknown = || SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
         let local = stream.local_addr().unwrap_or_else(|_| unknown());
-        Ok(TokioConn { stream: Half::Plain(stream), peer, local })
+        TokioConn { stream: Half::Plain(stream), peer, local }
     }
 }
 

@@ -72,6 +72,12 @@ pub unsafe trait System: Sync {
     /// The last parts of the paths of all mount points, if they are known.
     fn names_of_mount_points(&self) -> Option<BTreeSet<OsString>>;
 
+    /// Fails, with advice, if a call is refused without which logs in `dir` would not be safe.
+    fn check_calls(&self, dir: &Path) -> io::Result<()>;
+
+    /// The name of the file system of `dir`, if that is known to be a network file system.
+    fn remote_file_system(&self, dir: &Path) -> Option<&'static str>;
+
     /// Takes the lock that Kafka takes, until `file` is unlocked or closed. `WouldBlock` if it is held.
     fn lock(&self, file: &File) -> io::Result<()>;
 
@@ -157,6 +163,7 @@ pub(crate) fn is_missing(error: Errno) -> bool {
 
 /// Whether the call is missing, or this file system cannot do what it asks. That must not decide
 /// about a sync, which may pass such an error on from the device.
-pub(crate) fn is_unsupported(error: Errno) -> bool {
+#[cfg(target_os = "linux")]
+fn is_unsupported(error: Errno) -> bool {
     is_missing(error) || matches!(error, Errno::OPNOTSUPP | Errno::INVAL)
 }

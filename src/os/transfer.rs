@@ -26,7 +26,7 @@ pub trait ReadCall {
 
 /// A file for which each write is one system call.
 pub trait WriteCall {
-    /// Writes a prefix of `parts`, and returns its length.
+    /// Writes a prefix of `parts`, of which the first has bytes, and returns its length.
     fn write(&mut self, at: u64, parts: &[IoSlice<'_>]) -> io::Result<usize>;
 }
 

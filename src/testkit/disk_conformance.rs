@@ -19,6 +19,8 @@ pub async fn check<D: Disk>(disk: &D, root: &Path) {
     files_are_opened_as_requested(disk, &directory("open")).await;
     writes_are_visible_at_once(disk, &directory("write")).await;
     reads_are_short_only_at_the_end(disk, &directory("read")).await;
+    cold_reads_find_every_byte(disk, &directory("cold")).await;
+    each_kind_of_sync_succeeds(disk, &directory("sync")).await;
     names_change(disk, &directory("names")).await;
     open_files_outlive_their_names(disk, &directory("handles")).await;
     directories_are_listed_in_order(disk, &directory("list")).await;
@@ -80,6 +82,53 @@ async fn reads_are_short_only_at_the_end<D: Disk>(disk: &D, dir: &Path) {
     let reserved = disk.open(&dir.join("reserved"), Open::New).unwrap();
     reserved.allocate(5000).unwrap();
     assert_eq!(reserved.read_at(0, 1 << 20).await.unwrap(), [0; 5000].as_slice());
+}
+
+/// Reads a file in order, as a start does after a power cut. The kernel then reads ahead, and some
+/// kernels answer a read from the cache with 0 at the page where they would go on.
+async fn cold_reads_find_every_byte<D: Disk>(disk: &D, dir: &Path) {
+    let path = dir.join("log");
+    let lines: String = (0..150_000).map(|line| format!("{line}\n")).collect();
+    let lines = lines.as_bytes();
+    let file = disk.open(&path, Open::New).unwrap();
+    file.write_at(0, &[IoSlice::new(lines)]).unwrap();
+    file.sync().await.unwrap();
+
+    for step in [4096, 10_007, 200_000] {
+        file.drop_cache().unwrap();
+        for (index, expected) in lines.chunks(step).enumerate() {
+            let at = (index * step) as u64;
+            let mut cached = BytesMut::new();
+            let count = file.try_read_at(at, step as u32, &mut cached).unwrap();
+            assert_ne!(count, Some(0), "the file does not end at {at}");
+            assert!(expected.starts_with(&cached), "the cache has other bytes at {at}");
+
+            let read = file.read_at(at, step as u32).await.unwrap();
+            assert!(read == expected, "{} of {} bytes at {at}", read.len(), expected.len());
+        }
+    }
+
+    file.drop_cache().unwrap();
+    assert!(disk.read(&path, u32::MAX).await.unwrap() == lines);
+}
+
+async fn each_kind_of_sync_succeeds<D: Disk>(disk: &D, dir: &Path) {
+    let file = disk.open(&dir.join("log"), Open::New).unwrap();
+    let third = "a line of thirty-two characters\n".repeat(4 << 10);
+    let len = third.len() as u64;
+
+    write(&file, 0, &third);
+    file.sync_ahead_of_bulk().await.unwrap();
+
+    write(&file, len, &third);
+    file.write_back().await;
+    write(&file, 2 * len, &third);
+    file.sync_prefix(2 * len).await.unwrap();
+
+    file.write_out().await;
+    disk.sync_all(dir).await.unwrap();
+    file.drop_cache().unwrap();
+    assert!(text(&file).await == third.repeat(3));
 }
 
 async fn names_change<D: Disk>(disk: &D, dir: &Path) {

@@ -95,7 +95,21 @@ pub trait Disk: Clone + Send + Sync + 'static {
     /// Milliseconds since 1970 of the last write.
     fn modified_ms(&self, path: &Path) -> io::Result<i64>;
 
+    /// An error does not mean that the disk has failed: some file systems do not tell.
     fn space(&self, dir: &Path) -> io::Result<Space>;
+
+    /// Fails, with advice, if the kernel, a sandbox or the file system refuses a call that logs in
+    /// `dir` need. It changes no file, and `dir` need not exist.
+    #[doc(hidden)]
+    fn check_calls(&self, _dir: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// The name of the file system of `dir`, if that is a network file system.
+    #[doc(hidden)]
+    fn remote_file_system(&self, _dir: &Path) -> Option<&'static str> {
+        None
+    }
 
     /// The directories in `dir` that are on another file system.
     fn foreign_dirs(&self, _dir: &Path) -> io::Result<Vec<PathBuf>> {

@@ -1,4 +1,7 @@
 //! Linux's own calls. No other file makes one, or reads `/proc`: `tests/tidy.rs` holds that.
+//!
+//! A kernel, a file system or a sandbox may refuse any of them. The way of `portable` is then
+//! taken. `required_calls` has the few calls that nothing replaces.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -14,16 +17,22 @@ use std::path::Path;
 use std::process::Command;
 
 use rustix::fs::{Advice, FallocateFlags, FileType, FlockOperation, Mode, OFlags, RawDir};
-use rustix::io::Errno;
+use rustix::io::{Errno, retry_on_intr};
 use rustix::process::{Pid, Signal};
 
-use super::{MemoryLimit, ProcessEntry, ProcessUsage, Source, System};
+use super::portable::Portable;
+use super::{MemoryLimit, ProcessEntry, ProcessUsage, Source, System, is_missing, is_unsupported};
 use crate::env::disk::Entry;
 
 mod cgroup;
+mod file_systems;
 mod procfs;
 mod reads;
-mod syncfs;
+mod required_calls;
+#[cfg(test)]
+mod sandbox;
+#[cfg(test)]
+mod tests;
 
 /// Holds the names of a whole log, mostly.
 const LISTING_BYTES: usize = 4096;
@@ -33,7 +42,12 @@ pub(super) struct Linux;
 // SAFETY: `read_at` reports what the kernel has written.
 unsafe impl System for Linux {
     fn open_to_look(&self, path: &Path) -> io::Result<File> {
-        open_without_access_time(path, OFlags::NONBLOCK).map(File::from)
+        let opened = match open_without_access_time(path, OFlags::NONBLOCK) {
+            // A file server has a lease on the file, and an open that may wait makes it end that.
+            Err(Errno::WOULDBLOCK) => open_without_access_time(path, OFlags::empty()),
+            opened => opened,
+        };
+        Ok(opened?.into())
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<Entry>> {
@@ -43,7 +57,10 @@ unsafe impl System for Linux {
         let mut listing = RawDir::new(opened, &mut buffer);
 
         while let Some(entry) = listing.next() {
-            let entry = entry?;
+            let entry = match entry {
+                Err(Errno::INTR) => continue,
+                entry => entry?,
+            };
             let name = entry.file_name().to_bytes();
             if name == b"." || name == b".." {
                 continue;
@@ -51,9 +68,7 @@ unsafe impl System for Linux {
 
             let name = String::from_utf8_lossy(name).into_owned();
             let is_dir = match entry.file_type() {
-                FileType::Symlink | FileType::Unknown => {
-                    fs::metadata(dir.join(&name)).is_ok_and(|target| target.is_dir())
-                }
+                FileType::Symlink | FileType::Unknown => leads_to_directory(&dir.join(&name))?,
                 kind => kind.is_dir(),
             };
             entries.push(Entry { name, is_dir });
@@ -65,17 +80,34 @@ unsafe impl System for Linux {
         procfs::names_of_mount_points()
     }
 
+    fn check_calls(&self, dir: &Path) -> io::Result<()> {
+        required_calls::check(dir)
+    }
+
+    fn remote_file_system(&self, dir: &Path) -> Option<&'static str> {
+        file_systems::remote_name(&File::open(dir).ok()?)
+    }
+
     fn lock(&self, file: &File) -> io::Result<()> {
-        rustix::fs::flock(file, FlockOperation::NonBlockingLockExclusive)?;
-        match rustix::fs::fcntl_lock(file, FlockOperation::NonBlockingLockExclusive) {
+        let exclusive = FlockOperation::NonBlockingLockExclusive;
+
+        // NFS and SMB turn a flock into a lock of the other kind, which would then exclude our own.
+        if file_systems::remote_name(file).is_none() {
+            match retry_on_intr(|| rustix::fs::flock(file, exclusive)) {
+                Err(error) if is_unsupported(error) => {}
+                outcome => outcome?,
+            }
+        }
+
+        match retry_on_intr(|| rustix::fs::fcntl_lock(file, exclusive)) {
             Err(Errno::ACCESS) => Err(io::ErrorKind::WouldBlock.into()),
             outcome => Ok(outcome?),
         }
     }
 
     fn allocate(&self, file: &File, len: u64) -> io::Result<()> {
-        match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, len) {
-            Err(Errno::OPNOTSUPP) => Err(io::ErrorKind::Unsupported.into()),
+        match retry_on_intr(|| rustix::fs::fallocate(file, FallocateFlags::empty(), 0, len)) {
+            Err(error) if is_unsupported(error) => Portable.allocate(file, len),
             outcome => Ok(outcome?),
         }
     }
@@ -101,7 +133,10 @@ unsafe impl System for Linux {
             return Ok(());
         }
 
-        Ok(rustix::fs::fadvise(file, start, len.flatten(), Advice::DontNeed)?)
+        match rustix::fs::fadvise(file, start, len.flatten(), Advice::DontNeed) {
+            Err(error) if is_unsupported(error) => Ok(()),
+            outcome => Ok(outcome?),
+        }
     }
 
     fn stop_read_ahead(&self, file: &File) {
@@ -140,15 +175,19 @@ unsafe impl System for Linux {
         // SAFETY: `mapping` has `len` bytes.
         let synced = match unsafe { libc::msync(mapping, len, libc::MS_SYNC) } {
             0 => Ok(()),
-            _ => Err(io::Error::last_os_error()),
+            _ => Err(last_error()),
         };
         // SAFETY: nothing refers to the mapping.
         unsafe { libc::munmap(mapping, len) };
-        synced
+
+        match synced {
+            Err(error) if is_missing(error) => Portable.sync_prefix(file, len as u64),
+            synced => Ok(synced?),
+        }
     }
 
     fn honours_syncfs(&self, root: &File) -> bool {
-        syncfs::honours_syncfs(root)
+        file_systems::honours_syncfs(root)
     }
 
     fn syncfs(&self, root: &File) -> Result<(), Errno> {
@@ -157,7 +196,10 @@ unsafe impl System for Linux {
 
     fn send_file(&self, to: BorrowedFd<'_>, file: &File, at: u64, len: usize) -> io::Result<usize> {
         let mut from = at;
-        Ok(rustix::fs::sendfile(to, file, Some(&mut from), len)?)
+        match rustix::fs::sendfile(to, file, Some(&mut from), len) {
+            Err(error) if is_unsupported(error) => Portable.send_file(to, file, at, len),
+            outcome => Ok(outcome?),
+        }
     }
 
     fn set_cork(&self, socket: BorrowedFd<'_>, more: bool) {
@@ -174,7 +216,7 @@ unsafe impl System for Linux {
     }
 
     fn host_name(&self) -> String {
-        procfs::host_name()
+        Portable.host_name()
     }
 
     fn usage(&self) -> ProcessUsage {
@@ -224,14 +266,25 @@ fn last_error() -> Errno {
     Errno::from_io_error(&io::Error::last_os_error()).unwrap_or(Errno::IO)
 }
 
+/// False for a broken link. A failing disk is an error, or a log would seem to be missing.
+fn leads_to_directory(path: &Path) -> io::Result<bool> {
+    match fs::metadata(path) {
+        Ok(target) => Ok(target.is_dir()),
+        Err(error) => match Errno::from_io_error(&error) {
+            Some(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::ACCESS) => Ok(false),
+            _ => Err(error),
+        },
+    }
+}
+
 /// The time of the access would be written to the inode of each file that a start reads.
-fn open_without_access_time(path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
+fn open_without_access_time(path: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {
     let flags = flags | OFlags::CLOEXEC;
-    let open = |flags: OFlags| rustix::fs::open(path, flags, Mode::empty());
+    let open = |flags: OFlags| retry_on_intr(|| rustix::fs::open(path, flags, Mode::empty()));
 
     match open(flags | OFlags::NOATIME) {
         // Only the owner of the file may ask for that.
-        Err(Errno::PERM) => Ok(open(flags)?),
-        opened => Ok(opened?),
+        Err(Errno::PERM) => open(flags),
+        opened => opened,
     }
 }

@@ -45,6 +45,14 @@ unsafe impl System for Portable {
         None
     }
 
+    fn check_calls(&self, _dir: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn remote_file_system(&self, _dir: &Path) -> Option<&'static str> {
+        None
+    }
+
     /// On BSD and macOS both kinds of locks exclude each other, even within one process.
     fn lock(&self, file: &File) -> io::Result<()> {
         Ok(rustix::fs::flock(file, FlockOperation::NonBlockingLockExclusive)?)

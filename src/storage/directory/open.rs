@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use ottla_base::warn;
+
 use crate::directory::meta_properties::{self, MetaProperties};
 use crate::env::Env;
 use crate::env::disk::Disk;
@@ -44,6 +46,10 @@ pub(super) async fn open_some(
     owner: &Owner,
     may_fail: impl Fn(&Path) -> bool,
 ) -> Result<Vec<DirectoryFiles>, DirectoryError> {
+    for path in paths {
+        env.disk().check_calls(path).map_err(io_error("keep logs in", path))?;
+    }
+
     let mut looked = Vec::with_capacity(paths.len());
     for path in paths {
         match check_and_lock(env, path, paths).await {
@@ -55,6 +61,8 @@ pub(super) async fn open_some(
             Err(error) => return Err(error),
         }
     }
+    warn_of_remote_file_systems(env, paths);
+
     let known = looked.iter().filter_map(|(path, _, found)| Some((&***path, found.as_ref()?)));
     let cluster_id = verify(owner, known)?;
     let drawn = || Uuid::random(|| env.random_u64()).to_string();
@@ -80,6 +88,19 @@ pub(super) async fn open_some(
         }
     });
     Ok(opened.collect())
+}
+
+fn warn_of_remote_file_systems(env: &DynEnv, paths: &[PathBuf]) {
+    let describe = |path: &PathBuf| {
+        Some(format!("{} ({})", path.display(), env.disk().remote_file_system(path)?))
+    };
+    let remote: Vec<String> = paths.iter().filter_map(describe).collect();
+
+    if !remote.is_empty() {
+        warn!(directories = %remote.join(", "),
+            "a network file system may lose acknowledged records, and may refuse to remove open \
+            files. Keep the logs on ext4, XFS or Btrfs, on a local disk or a block volume");
+    }
 }
 
 /// `paths` are all directories of the node.

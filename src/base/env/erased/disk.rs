@@ -107,6 +107,14 @@ impl Disk for DynDisk {
         self.0.foreign_dirs(dir)
     }
 
+    fn check_calls(&self, dir: &Path) -> io::Result<()> {
+        self.0.check_calls(dir)
+    }
+
+    fn remote_file_system(&self, dir: &Path) -> Option<&'static str> {
+        self.0.remote_file_system(dir)
+    }
+
     async fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         self.0.sync_dir(dir).await
     }
@@ -204,6 +212,8 @@ trait DiskObject: Send + Sync {
     fn modified_ms(&self, path: &Path) -> io::Result<i64>;
     fn space(&self, dir: &Path) -> io::Result<Space>;
     fn foreign_dirs(&self, dir: &Path) -> io::Result<Vec<PathBuf>>;
+    fn check_calls(&self, dir: &Path) -> io::Result<()>;
+    fn remote_file_system(&self, dir: &Path) -> Option<&'static str>;
     fn sync_dir<'a>(&'a self, dir: &'a Path) -> Boxed<'a, io::Result<()>>;
     fn has_syncfs(&self, dir: &Path) -> bool;
     fn sleeping_calls(&self, dir: &Path) -> Option<SleepingCalls>;
@@ -277,6 +287,14 @@ impl<D: Disk> DiskObject for Erased<D> {
 
     fn foreign_dirs(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
         self.0.foreign_dirs(dir)
+    }
+
+    fn check_calls(&self, dir: &Path) -> io::Result<()> {
+        self.0.check_calls(dir)
+    }
+
+    fn remote_file_system(&self, dir: &Path) -> Option<&'static str> {
+        self.0.remote_file_system(dir)
     }
 
     fn sync_dir<'a>(&'a self, dir: &'a Path) -> Boxed<'a, io::Result<()>> {

@@ -25,10 +25,6 @@ pub(super) fn names_of_mount_points() -> Option<BTreeSet<OsString>> {
     paths.map(|path| Some(Path::new(path?).file_name().unwrap_or_default().to_owned())).collect()
 }
 
-pub(super) fn host_name() -> String {
-    fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
-}
-
 pub(super) fn usage() -> ProcessUsage {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let io = fs::read_to_string("/proc/self/io").unwrap_or_default();
