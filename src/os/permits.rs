@@ -14,8 +14,9 @@ const THREADS_MAX: usize = 32;
 
 /// Each kind of call has its own, so that the sync of a file waits for no slower kind.
 pub(super) struct Permits {
-    /// Also for pieces of large writes, which share `bulk` with them.
     pub reads: Threads,
+    /// For the pieces of large writes, which must go on while reads hang.
+    pub write_outs: Threads,
     pub syncs: Threads,
     pub file_system: Threads,
     /// These run on the caller's thread, and need no permit.
@@ -39,10 +40,11 @@ impl Permits {
         };
         Permits {
             reads: threads(descriptors / 2),
+            write_outs: threads(descriptors / 8),
             syncs: threads(descriptors / 4),
             file_system: threads(4),
             blocking: Calls::new(),
-            bulk: BulkBudget::new(),
+            bulk: BulkBudget::new(runtime),
         }
     }
 
@@ -50,7 +52,7 @@ impl Permits {
         SleepingCalls::new(
             self.blocking.oldest_sleeping(),
             self.syncs.calls.oldest_sleeping().max(self.file_system.calls.oldest_sleeping()),
-            self.reads.calls.oldest_sleeping(),
+            self.reads.calls.oldest_sleeping().max(self.write_outs.calls.oldest_sleeping()),
         )
     }
 }

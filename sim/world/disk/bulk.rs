@@ -8,12 +8,16 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::path::Path;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use ottla::env::tokio::bulk::BulkBudget;
+use ottla::env::tokio::bulk::{BudgetClock, BulkBudget, Piece};
 use ottla::types::Instant;
 
 use super::SimDisk;
+use super::device::StalledCalls;
 use crate::scheduler::Scheduler;
 
 /// The panic that ends a run when a call overtakes another. The invariants are a higher layer.
@@ -44,9 +48,8 @@ struct Waiting<'a> {
 
 impl BulkWork {
     pub fn new(scheduler: Scheduler) -> Arc<BulkWork> {
-        let budget = BulkBudget::with_clock(move || Instant(scheduler.now()));
         Arc::new(BulkWork {
-            budget,
+            budget: BulkBudget::with_clock(scheduler),
             calls: Mutex::default(),
             removals: tokio::sync::Mutex::default(),
         })
@@ -65,6 +68,16 @@ impl BulkWork {
     }
 }
 
+impl BudgetClock for Scheduler {
+    fn now(&self) -> Instant {
+        Instant(Scheduler::now(self))
+    }
+
+    fn sleep(&self, time: Duration) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        Box::pin(Scheduler::sleep(self, time))
+    }
+}
+
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         self.work.calls().waiting.remove(&self.number);
@@ -72,8 +85,20 @@ impl Drop for Waiting<'_> {
 }
 
 impl SimDisk {
-    /// Takes the time of one cold read, or of one piece of a large write.
+    /// Takes the time of one piece of a large write.
     pub(super) async fn wait_for_bulk(&self) -> io::Result<()> {
+        let _piece = self.take_piece().await;
+        self.wait_for_device(|latency| &latency.read_micros).await
+    }
+
+    /// Takes the time of one cold read. A read that hangs keeps its piece, as a real one does.
+    pub(super) async fn wait_for_read(&self, path: &Path) -> io::Result<()> {
+        let _piece = self.take_piece().await;
+        self.wait_while_stalled(StalledCalls::Reads, path).await?;
+        self.wait_for_device(|latency| &latency.read_micros).await
+    }
+
+    async fn take_piece(&self) -> Option<Piece> {
         let waiting = self.bulk.enter();
         let piece = self.bulk.budget.take(u64::MAX).await;
 
@@ -83,8 +108,6 @@ impl SimDisk {
             let evidence = format!("{node}: call {} began before an earlier one", waiting.number);
             std::panic::panic_any(Overtaken { evidence });
         }
-        drop(waiting);
-
-        self.wait_for_device(|latency| &latency.read_micros).await
+        piece
     }
 }

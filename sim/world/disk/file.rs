@@ -149,8 +149,7 @@ impl File for SimFile {
     }
 
     async fn read_at(&self, at: u64, len_max: u32) -> io::Result<Bytes> {
-        self.disk().wait_while_stalled(StalledCalls::Reads, &self.handle.path).await?;
-        self.disk().wait_for_bulk().await?;
+        self.disk().wait_for_read(&self.handle.path).await?;
         let bytes = self.len()?.saturating_sub(at).min(len_max.into());
         self.disk().wait_for_transfer(&self.handle.path, bytes).await;
         let mut state = self.disk().state_if_alive()?;

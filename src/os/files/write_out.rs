@@ -48,7 +48,7 @@ impl Handle {
                 let _under_way = piece;
                 handle.system().write_out(&handle.open_again()?, written)
             };
-            permits.reads.run(write).await?;
+            permits.write_outs.run(write).await?;
         }
         Ok(())
     }
