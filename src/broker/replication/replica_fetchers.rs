@@ -19,7 +19,8 @@ use ottla_base::{debug, info, warn};
 use tokio::sync::Notify;
 
 use self::failures::FailedPartitions;
-use self::fetcher_id::{FetcherId, Progress, fetchers_by_default};
+use self::fetcher_id::{FetcherId, Progress, choose_lane, fetchers_by_default};
+use self::lane_shares::{LaneShares, ResponseLimits};
 use self::response::{
     accepts_durable_ends, large_partitions, leader_offsets, partitions_of, record_bytes,
 };
@@ -53,6 +54,7 @@ use crate::types::{NodeId, TopicIdPartition};
 mod apply;
 mod failures;
 mod fetcher_id;
+mod lane_shares;
 mod response;
 mod session;
 mod syncing;
@@ -84,6 +86,8 @@ struct Followed {
     id: FetcherId,
     /// Set as soon as that task exists.
     twin: OnceLock<Weak<Followed>>,
+    /// Shared with the tasks whose ids differ only in the lane.
+    shares: Arc<Mutex<LaneShares>>,
     partitions: Mutex<FollowedPartitions>,
     changed: Notify,
     /// A truncation was added to `FollowedPartitions::postponed`.
@@ -117,7 +121,7 @@ fn is_count_set(settings: &Settings) -> bool {
 }
 
 impl Followed {
-    fn new(id: FetcherId) -> Followed {
+    fn new(id: FetcherId, shares: Arc<Mutex<LaneShares>>) -> Followed {
         let partitions = Mutex::new(FollowedPartitions {
             all: PartitionMap::new(),
             active: BTreeSet::new(),
@@ -127,6 +131,7 @@ impl Followed {
         Followed {
             id,
             twin: OnceLock::new(),
+            shares,
             partitions,
             changed: Notify::new(),
             truncation_postponed: Notify::new(),
@@ -137,6 +142,10 @@ impl Followed {
         self.partitions.lock().expect("nothing panics while it holds the partitions")
     }
 
+    fn shares(&self) -> MutexGuard<'_, LaneShares> {
+        self.shares.lock().expect("nothing panics while it holds the shares")
+    }
+
     fn get(&self, id: TopicIdPartition) -> Option<Arc<Partition>> {
         self.partitions().all.get(&id).cloned()
     }
@@ -145,6 +154,40 @@ impl Followed {
         let mut partitions = self.partitions();
         let active = std::mem::take(&mut partitions.active);
         if is_new_session { partitions.all.keys().cold_collect() } else { active }
+    }
+}
+
+impl Fetchers {
+    /// The task for a partition that follows `leader`, if there are `count` lanes.
+    fn choose(
+        &self,
+        id: TopicIdPartition,
+        leader: NodeId,
+        directory: usize,
+        count: i32,
+    ) -> FetcherId {
+        let live = |lane| FetcherId { leader, directory, lane, catches_up: false };
+        let current = self.assigned.get(&id).map(|followed| followed.id);
+        let current = current.filter(|task| task.leader == leader && task.directory == directory);
+        let current = current.map(|task| task.lane);
+
+        let others_in = |lane| {
+            let twins = [live(lane), live(lane).twin()];
+            let tasks = twins.iter().filter_map(|task| self.tasks.get(task));
+            let all: usize = tasks.map(|followed| followed.partitions().all.len()).sum();
+            all - usize::from(current == Some(lane))
+        };
+        live(choose_lane(count, current, others_in))
+    }
+
+    /// The shares of the lanes beside that of `id`, or new ones for the first lane.
+    fn shares_for(&self, id: FetcherId) -> Arc<Mutex<LaneShares>> {
+        let first = FetcherId { lane: 0, catches_up: false, ..id };
+        let last = FetcherId { lane: u8::MAX, catches_up: true, ..id };
+        let mut tasks = self.tasks.range(first..=last).map(|(_, followed)| followed);
+
+        let sibling = tasks.find(|followed| followed.id.catches_up == id.catches_up);
+        sibling.map_or_else(Arc::default, |followed| followed.shares.clone())
     }
 }
 
@@ -172,11 +215,10 @@ impl ReplicaFetchers {
             .position(|it| std::ptr::eq(it.condition(), partition.disk()));
         let directory = directory.expect("the directory is one of the broker's");
         let count = self.count(&self.cluster.settings());
-        self.assign(
-            &mut self.fetchers(),
-            partition,
-            leader.map(|leader| FetcherId::of(leader, directory, id, count)),
-        );
+
+        let mut fetchers = self.fetchers();
+        let fetcher = leader.map(|leader| fetchers.choose(id, leader, directory, count));
+        self.assign(&mut fetchers, partition, fetcher);
     }
 
     /// The tasks for each leader and log directory.
@@ -187,10 +229,20 @@ impl ReplicaFetchers {
         }
     }
 
-    /// The tasks that the user has not asked for share the memory of one.
-    fn response_bytes_max(&self, settings: &Settings) -> i32 {
-        let sharing = if is_count_set(settings) { 1 } else { self.count(settings) };
-        settings.config.replica_fetch_response_max_bytes / sharing
+    /// The most bytes of the task's next response. As in Kafka, each task that the user has asked
+    /// for gets a whole one.
+    fn response_bytes_max(&self, followed: &Followed, settings: &Settings) -> i32 {
+        let config = &settings.config;
+        if is_count_set(settings) {
+            return config.replica_fetch_response_max_bytes;
+        }
+
+        let limits = ResponseLimits {
+            total_bytes: config.replica_fetch_response_max_bytes as usize,
+            partition_bytes: config.replica_fetch_max_bytes as usize,
+            lanes: self.count(settings) as usize,
+        };
+        followed.shares().bytes_max(followed.id.lane, limits) as i32
     }
 
     fn fetchers(&self) -> NodeGuard<'_, Fetchers> {
@@ -234,7 +286,7 @@ impl ReplicaFetchers {
             return followed.clone();
         }
 
-        let followed = Arc::new(Followed::new(id));
+        let followed = Arc::new(Followed::new(id, fetchers.shares_for(id)));
         if let Some(twin) = fetchers.tasks.get(&id.twin()) {
             twin.twin.get_or_init(|| Arc::downgrade(&followed));
             followed.twin.get_or_init(|| Arc::downgrade(twin));
@@ -295,6 +347,7 @@ impl ReplicaFetchers {
         loop {
             if followed.partitions().all.is_empty() {
                 backlog = Backlog::default();
+                followed.shares().on_stopped(followed.id.lane);
                 session.reset();
                 warning.on_success();
                 self.cluster.peers.free_buffer(leader, PURPOSE, followed.id.connection());
@@ -391,7 +444,7 @@ impl ReplicaFetchers {
             max_wait_ms: self.wait_max_ms(followed, ahead),
             is_impaired: self.storage.is_impaired(&self.storage.directories[followed.id.directory]),
             min_bytes: config.replica_fetch_min_bytes,
-            max_bytes: self.response_bytes_max(&settings),
+            max_bytes: self.response_bytes_max(followed, &settings),
             session_id,
             session_epoch,
             ..FetchRequest::default()
@@ -501,6 +554,7 @@ impl ReplicaFetchers {
         let (request, mut fetching) = self.begin_round(leader_id, session, followed, ahead);
         if session.is_empty() {
             session.reset();
+            followed.shares().on_stopped(followed.id.lane);
             return Ok(Some(METADATA_BACKOFF));
         }
 
@@ -511,6 +565,7 @@ impl ReplicaFetchers {
                 session.first_epoch = self.cluster.env.first_value(Counter::SessionEpoch) as i32;
                 session.on_response(response.session_id);
                 let bytes = partitions_of(&response).map(record_bytes).sum();
+                followed.shares().on_response(followed.id.lane, bytes);
                 let ahead = self.ahead_after(&response, session, bytes);
                 let large = large_partitions(&response, self.large_bytes());
 
@@ -518,7 +573,7 @@ impl ReplicaFetchers {
                 self.apply_response((leader, followed), session, response, &fetching).await;
                 let round =
                     Round { ends: self.sort_partitions(followed, &fetching, &large), bytes, ahead };
-                self.end_round(&fetching, backlog, round).await;
+                self.end_round(followed, &fetching, backlog, round).await;
                 return Ok(None);
             }
             Ok(response) => {
@@ -528,6 +583,7 @@ impl ReplicaFetchers {
             Err(error) => error.to_string(),
         };
         session.reset();
+        followed.shares().on_stopped(followed.id.lane);
         for (partition, fetch) in fetching.values() {
             partition.on_replica_fetch_failed(fetch, METADATA_BACKOFF);
         }
@@ -608,8 +664,14 @@ impl ReplicaFetchers {
     }
 
     /// Waits until the next round may begin.
-    async fn end_round(&self, fetching: &Fetching, backlog: &mut Backlog, round: Round) {
-        let bytes_max = self.response_bytes_max(&self.cluster.settings()) as usize / 2;
+    async fn end_round(
+        &self,
+        followed: &Followed,
+        fetching: &Fetching,
+        backlog: &mut Backlog,
+        round: Round,
+    ) {
+        let bytes_max = self.response_bytes_max(followed, &self.cluster.settings()) as usize / 2;
         let now = self.cluster.env.clock().now();
         for (partition, end) in backlog.on_round(round, bytes_max, now) {
             partition.wait_until_acked_to(end).await;

@@ -1,6 +1,6 @@
 //! Spreads the partitions of a leader over its fetchers. Pure.
 
-use crate::types::{NodeId, TopicIdPartition};
+use crate::types::NodeId;
 
 /// Each task receives on one core, so a node with many cores gets more tasks by default.
 const CORES_PER_FETCHER: usize = 4;
@@ -9,6 +9,19 @@ const FETCHERS_BY_DEFAULT_MAX: usize = 8;
 /// The tasks for each leader and log directory, unless `num.replica.fetchers` is set.
 pub(super) fn fetchers_by_default(cores: usize) -> i32 {
     (cores / CORES_PER_FETCHER).clamp(1, FETCHERS_BY_DEFAULT_MAX) as i32
+}
+
+/// The lane of a partition: one that has the fewest others. A hash would not do, because a broker
+/// leads few partitions of a topic, and those of one topic are busy together.
+///
+/// `count` is `num.replica.fetchers`, and `others_in` counts the other partitions of a lane.
+pub(super) fn choose_lane(count: i32, current: Option<u8>, others_in: impl Fn(u8) -> usize) -> u8 {
+    assert!(count >= 1, "a leader has a fetcher");
+    let lanes = 0..=u8::try_from(count - 1).unwrap_or(u8::MAX);
+
+    // A partition stays if it can, because a move costs a round.
+    let cost = |lane: &u8| (others_in(*lane), Some(*lane) != current);
+    lanes.min_by_key(cost).expect("there is a lane")
 }
 
 /// A task that copies partitions. Each has its own connection and fetch session.
@@ -44,20 +57,6 @@ impl FetcherId {
         }
     }
 
-    /// `count` is `num.replica.fetchers`.
-    pub fn of(
-        leader: NodeId,
-        directory: usize,
-        (topic, index): TopicIdPartition,
-        count: i32,
-    ) -> FetcherId {
-        assert!(count >= 1, "a leader has a fetcher");
-        // A broker leads every n-th partition, so the index modulo n would put them all into one lane.
-        let bytes = [&topic.0[..], &index.to_be_bytes()].concat();
-        let lane = crc32c::crc32c(&bytes) % count.unsigned_abs().min(1 << u8::BITS);
-        FetcherId { leader, directory, lane: lane as u8, catches_up: false }
-    }
-
     /// The task that has the same partitions when they are catching up, or when they are not.
     pub fn twin(self) -> FetcherId {
         FetcherId { catches_up: !self.catches_up, ..self }
@@ -71,14 +70,11 @@ impl FetcherId {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
-    use crate::types::TopicId;
 
     #[test]
     fn a_replica_that_is_only_near_does_not_change_its_task() {
-        let live = FetcherId::of(NodeId(1), 0, (TopicId([7; 16]), 0), 1);
+        let live = FetcherId { leader: NodeId(1), directory: 0, lane: 0, catches_up: false };
         let kept_by = |id: FetcherId| {
             [Progress::Behind, Progress::Nearing, Progress::CaughtUp]
                 .map(|progress| id.keeps(progress))
@@ -93,13 +89,26 @@ mod tests {
         assert_eq!([1, 2, 7, 8, 32, 256].map(fetchers_by_default), [1, 1, 1, 2, 8, 8]);
     }
 
-    #[test]
-    fn the_partitions_of_one_leader_use_all_lanes_and_no_other() {
-        for count in 1..=8 {
-            let led = (0..64).map(|n| (TopicId([7; 16]), n * count));
-            let lanes: BTreeSet<i32> =
-                led.map(|id| FetcherId::of(NodeId(1), 0, id, count).lane.into()).collect();
-            assert_eq!(lanes, (0..count).collect());
+    /// Assigns each partition in turn, as a new topic or a change of the option does.
+    fn assign(lanes: &mut [Option<u8>], count: i32) -> Vec<usize> {
+        let count_in =
+            |lanes: &[Option<u8>], lane| lanes.iter().filter(|of| **of == Some(lane)).count();
+        for partition in 0..lanes.len() {
+            let current = lanes[partition].take();
+            lanes[partition] = Some(choose_lane(count, current, |lane| count_in(lanes, lane)));
         }
+        (0..count as u8).map(|lane| count_in(lanes, lane)).collect()
+    }
+
+    #[test]
+    fn few_partitions_use_all_lanes_also_after_their_number_changes() {
+        let mut lanes = [None; 8];
+        assert_eq!(assign(&mut lanes, 8), [1; 8]);
+        assert_eq!(assign(&mut lanes, 2), [4; 2]);
+        assert_eq!(assign(&mut lanes, 4), [2; 4]);
+
+        let before = lanes;
+        assign(&mut lanes, 4);
+        assert_eq!(lanes, before, "no partition moves without a need");
     }
 }
