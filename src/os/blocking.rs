@@ -21,9 +21,11 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use super::spare_worker::SpareWorker;
 
 const WATCH_INTERVAL: Duration = Duration::from_millis(50);
-/// In watch intervals: how long a slow call takes, and how long all calls hand over after one.
+/// In watch intervals: how long a slow call takes.
 const SLOW_TICKS: u32 = 5;
-const CAUTIOUS_TICKS: u32 = 1200;
+/// In watch intervals: how long all calls hand over after a slow one. Each hand-over takes the one
+/// lock of tokio's pool, so this is short. A disk that still stalls renews it.
+const CAUTIOUS_TICKS: u32 = 40;
 /// About the cost of a hand-over. Most calls of other workers end sooner.
 const SPIN_MAX: Duration = Duration::from_micros(20);
 /// A call also takes longer when its thread has lost its core. Each hand-over may then start a thread.
@@ -219,6 +221,21 @@ mod tests {
     fn timers_fire_while_more_calls_block_than_there_are_workers() {
         block_many_calls(false);
         block_many_calls(true);
+    }
+
+    #[test]
+    fn calls_stop_handing_over_soon_after_a_slow_one() {
+        let runtime = super::super::runtime_builder().worker_threads(2).build().unwrap();
+        let calls = BlockingCalls::new(runtime.handle().clone());
+        let becomes = |is_cautious: bool| {
+            (0..400).any(|_| {
+                thread::sleep(WATCH_INTERVAL);
+                calls.is_cautious.load(SeqCst) == is_cautious
+            })
+        };
+
+        assert!(calls.run(|| becomes(true)));
+        assert!(becomes(false));
     }
 
     fn block_many_calls(has_spare: bool) {
