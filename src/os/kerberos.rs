@@ -6,10 +6,9 @@
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::io;
 use std::ptr::{null, null_mut};
-use std::sync::{Once, PoisonError, RwLock, RwLockReadGuard};
-use std::time::Duration;
 
 use crate::env::kerberos::{Context, Identity, Kerberos};
+use crate::exit_guard::enter_library;
 
 type Handle = *mut c_void;
 
@@ -71,34 +70,6 @@ unsafe extern "C" {
     fn krb5_get_default_realm(context: Handle, realm: *mut *mut c_char) -> i32;
     fn krb5_free_default_realm(context: Handle, realm: *mut c_char);
     fn krb5_free_context(context: Handle);
-}
-
-unsafe extern "C" {
-    fn atexit(handler: extern "C" fn()) -> c_int;
-}
-
-/// Each call into the library shares this lock. The exit of the process takes it for good.
-static CALLS: RwLock<()> = RwLock::new(());
-
-/// The exit waits so many milliseconds for running calls. A longer call waits for the KDC.
-const EXIT_WAIT_MS_MAX: u32 = 1000;
-
-/// Keeps the process from running the library's destructors. They abort it if another thread is in the library.
-fn enter_library() -> RwLockReadGuard<'static, ()> {
-    static REGISTERED: Once = Once::new();
-
-    // SAFETY: the handler does not unwind. It runs before the destructors of shared libraries.
-    REGISTERED.call_once(|| _ = unsafe { atexit(end_calls) });
-    CALLS.read().unwrap_or_else(PoisonError::into_inner)
-}
-
-extern "C" fn end_calls() {
-    for _ in 0..EXIT_WAIT_MS_MAX {
-        if let Ok(guard) = CALLS.try_write() {
-            return std::mem::forget(guard);
-        }
-        std::thread::sleep(Duration::from_millis(1));
-    }
 }
 
 pub(super) struct SystemKerberos;

@@ -69,6 +69,8 @@ pub mod clock;
 pub mod disk;
 #[doc(hidden)]
 pub mod embedded;
+#[cfg(any(feature = "gssapi", all(test, target_env = "gnu")))]
+mod exit_guard;
 mod files;
 pub mod halves;
 #[cfg(feature = "gssapi")]
