@@ -60,7 +60,6 @@ struct Counts {
 pub struct ConnectionSlot {
     connections: Connections,
     source: (IpAddr, Origin),
-    is_unidentified: bool,
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -83,11 +82,10 @@ impl Connections {
         config: &BrokerConfig,
         conns_max: usize,
     ) -> Result<ConnectionSlot, TooManyConnections> {
-        let overrides = &config.max_connections_per_ip_overrides.0;
-        let per_ip_max = overrides.get(&ip).copied().unwrap_or(config.max_connections_per_ip);
-        let per_ip_max = per_ip_max.max(0) as usize;
+        let per_ip_max = per_ip_max(ip, origin, config);
         let mut open = self.shared.open();
-        let (source, is_unidentified) = ((ip, origin), origin == Origin::Unidentified);
+        let source = (ip, origin);
+        let is_unidentified = origin == Origin::Unidentified;
         let is_full = open.total >= config.max_connections.max(0) as usize;
         if (origin == Origin::Client && is_full)
             || (is_unidentified && open.unidentified >= UNIDENTIFIED_MAX)
@@ -100,10 +98,9 @@ impl Connections {
         if open.per_ip.get(&source).copied().unwrap_or(0) >= per_ip_max {
             return Err(TooManyConnections::PerIp(per_ip_max));
         }
-        *open.per_ip.entry(source).or_default() += 1;
-        open.total += 1;
-        open.unidentified += usize::from(is_unidentified);
-        Ok(ConnectionSlot { connections: self.clone(), source, is_unidentified })
+
+        open.add(source);
+        Ok(ConnectionSlot { connections: self.clone(), source })
     }
 
     pub(super) fn count(&self) -> usize {
@@ -127,6 +124,36 @@ impl Connections {
     }
 }
 
+/// A broker's fetchers grow with its cores and its disks, so the general limit does not hold for
+/// them. Its value 0 does, because that turns the overrides into a list of allowed addresses.
+fn per_ip_max(ip: IpAddr, origin: Origin, config: &BrokerConfig) -> usize {
+    let limit = match config.max_connections_per_ip_overrides.0.get(&ip) {
+        Some(limit) => *limit,
+        None if origin == Origin::Broker && config.max_connections_per_ip > 0 => i32::MAX,
+        None => config.max_connections_per_ip,
+    };
+    limit.max(0) as usize
+}
+
+impl Counts {
+    fn add(&mut self, source: (IpAddr, Origin)) {
+        *self.per_ip.entry(source).or_default() += 1;
+        self.total += 1;
+        self.unidentified += usize::from(source.1 == Origin::Unidentified);
+    }
+
+    fn remove(&mut self, source: (IpAddr, Origin)) {
+        self.total -= 1;
+        self.unidentified -= usize::from(source.1 == Origin::Unidentified);
+
+        let from_ip = self.per_ip.get_mut(&source).expect("counted when it came in");
+        *from_ip -= 1;
+        if *from_ip == 0 {
+            self.per_ip.remove(&source);
+        }
+    }
+}
+
 impl Shared {
     fn open(&self) -> std::sync::MutexGuard<'_, Counts> {
         self.open.lock().expect("nobody panics while counting")
@@ -136,8 +163,10 @@ impl Shared {
 impl ConnectionSlot {
     /// The connection has turned out to come from a node.
     pub fn on_identified(&mut self) {
-        let was_unidentified = std::mem::take(&mut self.is_unidentified);
-        self.connections.shared.open().unidentified -= usize::from(was_unidentified);
+        let mut open = self.connections.shared.open();
+        open.remove(self.source);
+        self.source.1 = Origin::Broker;
+        open.add(self.source);
     }
 }
 
@@ -145,13 +174,7 @@ impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let shared = &self.connections.shared;
         let mut open = shared.open();
-        open.total -= 1;
-        open.unidentified -= usize::from(self.is_unidentified);
-        let from_ip = open.per_ip.get_mut(&self.source).expect("counted when it came in");
-        *from_ip -= 1;
-        if *from_ip == 0 {
-            open.per_ip.remove(&self.source);
-        }
+        open.remove(self.source);
         if open.total == 0 {
             shared.closed.notify_waiters();
         }
@@ -225,7 +248,7 @@ mod tests {
         let unlimited = BrokerConfig::default;
         let limits = [
             (BrokerConfig { max_connections: 30, ..unlimited() }, [30, 5, 5]),
-            (BrokerConfig { max_connections_per_ip: 10, ..unlimited() }, [10, 10, 10]),
+            (BrokerConfig { max_connections_per_ip: 10, ..unlimited() }, [10, 25, 5]),
             (unlimited(), [30, 5, 5]),
         ];
         for (config, expected) in limits {
@@ -236,6 +259,22 @@ mod tests {
             });
             assert_eq!(open.each_ref().map(Vec::len), expected);
         }
+    }
+
+    #[test]
+    fn the_fetchers_of_a_broker_may_exceed_the_limit_of_an_address() {
+        let (connections, ip) = (Connections::default(), IpAddr::from([10, 0, 0, 1]));
+        let mut open = Vec::new();
+        for _ in 0..100 {
+            open.push(connections.acquire(ip, Broker, &config(), 999).unwrap());
+
+            let mut beside_clients = connections.acquire(ip, Unidentified, &config(), 999).unwrap();
+            beside_clients.on_identified();
+            open.push(beside_clients);
+        }
+
+        let only_listed = BrokerConfig { max_connections_per_ip: 0, ..config() };
+        assert!(connections.acquire([10, 0, 0, 2].into(), Broker, &only_listed, 999).is_err());
     }
 
     #[test]
