@@ -45,6 +45,7 @@ use crate::replication::damaged_replicas::ReplicaRepair;
 use crate::replication::replica_fetchers::ReplicaFetchers;
 use crate::security::audit::Audit;
 use crate::security::budget::{Spender, Threads};
+use crate::security::codec_memory::CodecMemory;
 use crate::security::principal::Principal;
 use crate::storage::throttle::ReplicationThrottle;
 use crate::storage::{self, Storage};
@@ -196,6 +197,10 @@ impl Broker {
 
     pub(crate) fn record_turns(&self, spender: Spender) -> Turns<'_> {
         self.cluster.record_turns(spender)
+    }
+
+    pub(crate) fn codec_memory(&self) -> &CodecMemory {
+        &self.cluster.codec_memory
     }
 
     pub fn login_turns(&self, address: IpAddr) -> Turns<'_> {

@@ -123,7 +123,7 @@ pub struct Budget {
     shares: Shares<Semaphore>,
 }
 
-/// One unit of a budget. Dropping it gives it back.
+/// Units of a budget. Dropping it gives them back.
 #[doc(hidden)]
 pub struct Turn {
     _of_all: OwnedSemaphorePermit,
@@ -211,8 +211,14 @@ impl Budget {
     }
 
     pub async fn take(&self, spender: &Spender) -> Turn {
-        let of_share = self.share(spender).acquire_owned().await.expect(NEVER_CLOSED);
-        let of_all = self.all.clone().acquire_owned().await.expect(NEVER_CLOSED);
+        self.take_many(spender, 1).await
+    }
+
+    pub(crate) async fn take_many(&self, spender: &Spender, units: u32) -> Turn {
+        assert!(units as usize <= self.each, "a peer never gets more than its share");
+
+        let of_share = self.share(spender).acquire_many_owned(units).await.expect(NEVER_CLOSED);
+        let of_all = self.all.clone().acquire_many_owned(units).await.expect(NEVER_CLOSED);
         Turn { _of_all: of_all, _of_share: of_share }
     }
 

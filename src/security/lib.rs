@@ -27,6 +27,8 @@ pub mod audit;
 #[doc(hidden)]
 pub mod budget;
 #[doc(hidden)]
+pub mod codec_memory;
+#[doc(hidden)]
 pub mod pattern;
 pub mod principal;
 pub mod sasl;

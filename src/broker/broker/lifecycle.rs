@@ -49,6 +49,7 @@ use crate::replication::isr::IsrUpdates;
 use crate::replication::replica_fetchers::ReplicaFetchers;
 use crate::replication::scrubber;
 use crate::security::budget::{Budget, Threads};
+use crate::security::codec_memory::CodecMemory;
 use crate::storage::throttle::ReplicationThrottle;
 use crate::storage::{Change, OnChange, Storage};
 use crate::tiers::backup::Backup;
@@ -96,6 +97,7 @@ impl Broker {
             epoch: AtomicI64::new(-1),
             contacts: Default::default(),
             record_threads: Budget::of_threads(env.cores()),
+            codec_memory: CodecMemory::new(config.queued_bytes_max()),
             metadata,
             controller,
             quorum,

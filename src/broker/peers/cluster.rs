@@ -21,6 +21,7 @@ use crate::peers::contacts::Contacts;
 use crate::peers::turns::Turns;
 use crate::quorum::driver::Quorum;
 use crate::security::budget::{Budget, Spender};
+use crate::security::codec_memory::CodecMemory;
 use crate::types::{BrokerEpoch, Instant, NodeId};
 
 pub struct ClusterView {
@@ -36,6 +37,7 @@ pub struct ClusterView {
     pub settings: Arc<ArcSwap<Settings>>,
     pub contacts: Shards<Contacts>,
     pub record_threads: Budget,
+    pub codec_memory: CodecMemory,
 }
 
 impl ClusterView {

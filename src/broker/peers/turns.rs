@@ -3,6 +3,7 @@
 use crate::env::Env;
 use crate::env::erased::DynEnv;
 use crate::security::budget::{Budget, Spender};
+use crate::security::codec_memory::CodecMemory;
 
 /// The threads of one budget, as one peer may use them.
 pub struct Turns<'a> {
@@ -21,5 +22,20 @@ impl Turns<'_> {
             work()
         };
         self.env.offload_for_peer(work).await
+    }
+
+    /// As `run`, for work whose codecs need at most `bytes`. They stay reserved as long as it lasts.
+    pub async fn run_codec<R: Send + 'static>(
+        &self,
+        memory: &CodecMemory,
+        bytes: usize,
+        work: impl FnOnce() -> R + Send + 'static,
+    ) -> R {
+        let reservation = memory.reserve(&self.spender, bytes).await;
+        let work = move || {
+            let _reservation = reservation;
+            work()
+        };
+        self.run(work).await
     }
 }

@@ -716,6 +716,15 @@ impl BrokerConfig {
         BrokerConfig::read(|option| layers.effective(option))
     }
 
+    /// The size of each pool of memory for the work of peers.
+    #[doc(hidden)]
+    pub fn queued_bytes_max(&self) -> usize {
+        /// Used when `queued.max.request.bytes` sets no bound.
+        const QUEUED_BYTES_MAX: usize = 1 << 30;
+
+        usize::try_from(self.queued_max_request_bytes).unwrap_or(QUEUED_BYTES_MAX)
+    }
+
     /// The data directories.
     pub fn data_dirs(&self) -> &[String] {
         self.log_dirs.as_deref().unwrap_or(&self.log_dir)

@@ -9,6 +9,8 @@ use std::io::{self, Read, Write};
 use flate2::bufread::GzDecoder;
 use flate2::write::GzEncoder;
 
+#[doc(hidden)]
+pub mod demand;
 pub mod lz4;
 pub mod snappy;
 pub mod zstd;

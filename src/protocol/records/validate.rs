@@ -12,7 +12,7 @@ use super::batch::{
     Batch, BatchError, BatchHeader, HEADER_BYTES, MAGIC, MAGIC_AT, OVERHEAD_BYTES, TimestampType,
 };
 use super::compression::{
-    Codec, Compression, CompressionError, Compressor, Decompressor, UnknownCodec,
+    Codec, Compression, CompressionError, Compressor, Decompressor, UnknownCodec, demand,
 };
 use super::crc;
 use super::iter::{CompressedSource, RecordSource};
@@ -115,6 +115,8 @@ const INLINE_BYTES_MAX: usize = 1 << 20;
 const INLINE_COMPRESSED_BYTES_MAX: usize = 128 << 10;
 /// Compressing takes many times as long.
 const INLINE_RECOMPRESSED_BYTES_MAX: usize = 32 << 10;
+/// An encoder that needs more is slow, too.
+const INLINE_ENCODER_BYTES_MAX: usize = 8 << 20;
 /// Uncompressed records are only read through.
 const INLINE_UNCOMPRESSED_BYTES_MAX: usize = 4 << 20;
 
@@ -142,11 +144,27 @@ fn is_cheap(records: &Bytes, rules: &Rules) -> bool {
     let Ok(codec) = BatchHeader::parse(records).map(|header| header.codec()) else { return true };
     let Ok(codec) = codec else { return true };
     let bytes_max = match rules.compression {
-        Some(target) if target.codec != codec => INLINE_RECOMPRESSED_BYTES_MAX,
+        Some(target) if target.codec != codec => match demand::to_compress(target) {
+            ..=INLINE_ENCODER_BYTES_MAX => INLINE_RECOMPRESSED_BYTES_MAX,
+            _ => 0,
+        },
         _ if codec == Codec::None => INLINE_UNCOMPRESSED_BYTES_MAX,
         _ => INLINE_COMPRESSED_BYTES_MAX,
     };
     records.len() <= bytes_max
+}
+
+/// The most memory that the codecs of `validate` will need.
+#[doc(hidden)]
+pub fn codec_bytes(records: &Bytes, rules: &Rules) -> usize {
+    // A batch that is refused for its form or its size reaches no codec.
+    let Ok(Some(batch)) = Batch::split(&mut records.clone()) else { return 0 };
+    if batch.size_bytes() > rules.message_bytes_max {
+        return 0;
+    }
+
+    let target = rules.compression.filter(|target| batch.codec() != Ok(target.codec));
+    demand::to_stream(&batch) + target.map_or(0, demand::to_compress)
 }
 
 /// Checks the records of a Produce request for one partition. Returns the batch to store, except for its

@@ -14,6 +14,7 @@ use super::frame::{Frame, Part};
 use super::model::{Validity, quoted};
 use crate::config::schemas::{NameStrategy, SchemaRules, ValidationMode};
 use crate::protocol::records::batch::Batch;
+use crate::protocol::records::compression::demand;
 use crate::protocol::records::record::Record;
 
 /// One walk asks for no more schemas, and reports no more records.
@@ -137,6 +138,12 @@ pub fn check(
         budget.begin_payload(check.budget_bytes(record));
         check.check(record, lookup, Some(&mut budget))
     })
+}
+
+/// The most memory that `check` needs to decompress the batch.
+#[doc(hidden)]
+pub fn codec_bytes(batch: &Batch) -> usize {
+    demand::to_decompress(batch, DECOMPRESSED_BYTES_MAX)
 }
 
 fn walk(

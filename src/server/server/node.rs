@@ -71,9 +71,6 @@ const LEAVE_PER_PARTITION: Duration = Duration::from_micros(100);
 const QUORUM_PATIENCE: Duration = Duration::from_secs(5);
 const QUORUM_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Used when `queued.max.request.bytes` sets no bound.
-const QUEUED_BYTES_MAX: usize = 1 << 30;
-
 /// The broker answers on all of `bound`.
 #[derive(Clone, Debug)]
 pub struct Ready {
@@ -752,11 +749,10 @@ fn limits(config: &BrokerConfig, listeners: &Listeners, shutdown_grace: Duration
         // Below 0: never.
         Err(_) => Duration::MAX,
     };
-    let queued_bytes_max = usize::try_from(config.queued_max_request_bytes);
     Limits {
         frame_bytes_max: config.socket_request_max_bytes,
         idle_max,
-        queued_bytes_max: queued_bytes_max.unwrap_or(QUEUED_BYTES_MAX),
+        queued_bytes_max: config.queued_bytes_max(),
         drain_max: drain_max(shutdown_grace),
         has_controller_listener: !listeners.controllers.is_empty(),
         has_separate_inter_broker_listener: listeners.clients.len() > 1,

@@ -3,6 +3,9 @@
 //! The time index gives a position before the record, the headers from there on give its batch, and the
 //! batch is decompressed. All of it happens outside the lock, on a view of the log.
 
+use ottla_security::budget::Spender;
+use ottla_security::codec_memory::{CodecMemory, Reservation};
+
 use crate::env::{Env, FileOf};
 use crate::log::index::{self, UNINDEXED_BYTES_MAX};
 use crate::log::index_check::IndexFault;
@@ -11,8 +14,9 @@ use crate::log::read::{LogView, ReadError, SegmentView, ignore_unreadable};
 use crate::log::scan::BatchScanner;
 use crate::log::segment::FileKind;
 use crate::protocol::records::batch::Batch;
+use crate::protocol::records::compression::demand;
 use crate::protocol::records::iter::RecordTime;
-use crate::types::{LeaderEpoch, Offset};
+use crate::types::{LeaderEpoch, Offset, TopicId};
 
 /// If the record lies further within its decompressed batch, the result is the first offset of that.
 const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
@@ -23,6 +27,14 @@ pub struct OffsetAndTimestamp {
     pub offset: Offset,
     pub timestamp_ms: i64,
     pub leader_epoch: LeaderEpoch,
+}
+
+/// Where a search reserves the memory of a codec. The topic pays, because its writers decide how
+/// much that is.
+#[derive(Clone, Copy)]
+pub(crate) struct SearchMemory<'a> {
+    pub pool: &'a CodecMemory,
+    pub topic: TopicId,
 }
 
 /// Searches a view of the log, without its lock.
@@ -55,6 +67,15 @@ impl<E: Env> TimestampLookup<E> {
         timestamp_ms: i64,
         limit: Offset,
     ) -> Result<Option<OffsetAndTimestamp>, ReadError> {
+        self.at_or_after_within(timestamp_ms, limit, None).await
+    }
+
+    pub(crate) async fn at_or_after_within(
+        &self,
+        timestamp_ms: i64,
+        limit: Offset,
+        memory: Option<SearchMemory<'_>>,
+    ) -> Result<Option<OffsetAndTimestamp>, ReadError> {
         let parts = self.view.closed.len() + 1;
         for (at, part) in (0..parts).map(|at| (at, self.view.segment(at))) {
             if part.end <= self.start && !part.is_active {
@@ -67,7 +88,7 @@ impl<E: Env> TimestampLookup<E> {
             if self.largest(&part).await?.unwrap_or(0) < timestamp_ms {
                 continue;
             }
-            if let Some(found) = self.find(&part, timestamp_ms).await? {
+            if let Some(found) = self.find(&part, timestamp_ms, memory).await? {
                 if found.offset == part.base && part.base > self.start && !self.has_gaps {
                     self.check_records_before(at).await?;
                 }
@@ -90,6 +111,14 @@ impl<E: Env> TimestampLookup<E> {
         &self,
         limit: Offset,
     ) -> Result<Option<OffsetAndTimestamp>, ReadError> {
+        self.largest_timestamp_within(limit, None).await
+    }
+
+    pub(crate) async fn largest_timestamp_within(
+        &self,
+        limit: Offset,
+        memory: Option<SearchMemory<'_>>,
+    ) -> Result<Option<OffsetAndTimestamp>, ReadError> {
         let mut best: Option<(i64, SegmentView)> = None;
         for part in (0..=self.view.closed.len()).map(|at| self.view.segment(at)) {
             if part.end <= self.start && !part.is_active {
@@ -102,10 +131,10 @@ impl<E: Env> TimestampLookup<E> {
         }
         let Some((timestamp_ms, part)) = best.filter(|(timestamp_ms, _)| *timestamp_ms > 0) else {
             // The indexes do not tell which segment is the first with timestamp 0.
-            let found = self.at_or_after(0, limit).await?;
+            let found = self.at_or_after_within(0, limit, memory).await?;
             return Ok(found.filter(|found| found.timestamp_ms == 0));
         };
-        let found = self.find(&part, timestamp_ms).await?;
+        let found = self.find(&part, timestamp_ms, memory).await?;
         Ok(found.filter(|found| found.offset < limit))
     }
 
@@ -130,6 +159,7 @@ impl<E: Env> TimestampLookup<E> {
         &self,
         part: &SegmentView,
         timestamp_ms: i64,
+        memory: Option<SearchMemory<'_>>,
     ) -> Result<Option<OffsetAndTimestamp>, ReadError> {
         let (log, size) = self.view.open_log(part)?;
         let from = self.earlier(part, timestamp_ms).await?.max(self.start);
@@ -152,7 +182,10 @@ impl<E: Env> TimestampLookup<E> {
 
             if header.max_timestamp_ms() >= timestamp_ms {
                 let batch = scanner.batch(&header, BATCH_BYTES_MAX).await?;
+                let reservation = reserve(memory, batch.as_ref()).await;
                 let found = batch.and_then(|batch| first_record(&batch, timestamp_ms, self.start));
+                drop(reservation);
+
                 if found.is_some() {
                     if scanner.at() - at > UNINDEXED_BYTES_MAX {
                         self.check_time_index(part, header.max_timestamp_ms()).await?;
@@ -215,6 +248,11 @@ impl<E: Env> TimestampLookup<E> {
         }
         Ok(if confirmed.is_some() { after(entry) } else { part.base })
     }
+}
+
+async fn reserve(memory: Option<SearchMemory<'_>>, batch: Option<&Batch>) -> Option<Reservation> {
+    let SearchMemory { pool, topic } = memory?;
+    Some(pool.reserve(&Spender::Topic(topic), demand::to_stream(batch?)).await)
 }
 
 pub fn first_record(batch: &Batch, timestamp_ms: i64, start: Offset) -> Option<OffsetAndTimestamp> {

@@ -1,6 +1,8 @@
 //! Finds offsets by position or timestamp (ListOffsets).
 
-use crate::log::timestamp_lookup::OffsetAndTimestamp;
+use ottla_security::codec_memory::CodecMemory;
+
+use crate::log::timestamp_lookup::{OffsetAndTimestamp, SearchMemory};
 use crate::partition::fetch::FetchError;
 use crate::partition::gauges::Gauges;
 use crate::partition::replica::LeadershipError;
@@ -107,6 +109,19 @@ impl Partition {
         timestamp_ms: Option<i64>,
         params: ListOffsetsParams,
     ) -> Result<Option<ListedOffset>, ListOffsetsError> {
+        self.search_by_time_within(timestamp_ms, params, None).await
+    }
+
+    /// As `search_by_time`. The batch that has the record is decompressed within `memory`.
+    #[doc(hidden)]
+    pub async fn search_by_time_within(
+        &self,
+        timestamp_ms: Option<i64>,
+        params: ListOffsetsParams,
+        memory: Option<&CodecMemory>,
+    ) -> Result<Option<ListedOffset>, ListOffsetsError> {
+        let memory = memory.map(|pool| SearchMemory { pool, topic: self.topic_id });
+
         // Afterwards the largest timestamp of each segment is in memory. Without that, the search
         // reads them itself, and reports what fails.
         self.lock().check_listable(params)?;
@@ -125,8 +140,8 @@ impl Partition {
             };
 
             let found = match timestamp_ms {
-                Some(timestamp_ms) => lookup.at_or_after(timestamp_ms, limit).await,
-                None => lookup.largest_timestamp(limit).await,
+                Some(timestamp_ms) => lookup.at_or_after_within(timestamp_ms, limit, memory).await,
+                None => lookup.largest_timestamp_within(limit, memory).await,
             };
             let lacks_largest = timestamp_ms.is_none() && matches!(found, Ok(None));
             if found.is_err() || lacks_largest {

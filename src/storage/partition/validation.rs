@@ -10,7 +10,9 @@ use crate::config::topic::TopicConfig;
 use crate::config::value::{CompressionType, TimestampType};
 use crate::protocol::records::batch::{self, Batch};
 use crate::protocol::records::compression::{Codec, Compression};
-use crate::protocol::records::validate::{Rules, ValidationError, try_validate_inline, validate};
+use crate::protocol::records::validate::{
+    Rules, ValidationError, codec_bytes, try_validate_inline, validate,
+};
 
 /// The most bytes of a batch after decompression.
 const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
@@ -40,6 +42,12 @@ impl Validation {
 
     pub fn run(&self) -> Result<Batch, ValidationError> {
         validate(&self.records, &self.rules)
+    }
+
+    /// The most memory that the codecs of `run` will need.
+    #[doc(hidden)]
+    pub fn codec_bytes(&self) -> usize {
+        codec_bytes(&self.records, &self.rules)
     }
 
     pub fn now_ms(&self) -> i64 {

@@ -1,4 +1,5 @@
-//! Keeps the decompression of a request's batches within the producer's share of the threads.
+//! Keeps the decompression of a request's batches within the producer's share of the threads, and
+//! of the memory for codecs.
 
 use std::collections::VecDeque;
 use std::sync::OnceLock;
@@ -58,20 +59,21 @@ pub(super) async fn validate(
 ) -> Vec<Result<Batch, ValidationError>> {
     let turns = ctx.broker.request_turns(ctx.client.spender());
     let mut results = Vec::with_capacity(checks.len());
-    loop {
+    while let Some(first) = checks.front() {
+        let reservation =
+            ctx.broker.codec_memory().reserve(&turns.spender, first.codec_bytes()).await;
         let clock = turns.env.clock().clone();
         let step = move || {
             let begun = clock.now();
             while clock.now().since(begun) <= STEP_TIME_MAX
-                && let Some(check) = checks.pop_front()
+                && let Some(check) =
+                    checks.pop_front_if(|check| reservation.covers(check.codec_bytes()))
             {
                 results.push(check.run());
             }
             (checks, results)
         };
         (checks, results) = turns.run(step).await;
-        if checks.is_empty() {
-            return results;
-        }
     }
+    results
 }

@@ -136,6 +136,7 @@ async fn walk(
     rules: SchemaRules,
     (known, freshness): (Known, Freshness),
 ) -> Report {
+    let codec_bytes = validation::codec_bytes(batch);
     let broker = ctx.broker.clone();
     let topic = topic.to_owned();
     let batch = batch.clone();
@@ -147,7 +148,9 @@ async fn walk(
         };
         validation::check(&batch, &topic, &rules, &mut lookup)
     };
-    ctx.broker.request_turns(ctx.client.spender()).run(work).await
+
+    let turns = ctx.broker.request_turns(ctx.client.spender());
+    turns.run_codec(ctx.broker.codec_memory(), codec_bytes, work).await
 }
 
 fn refusal(ctx: &RequestContext, mut report: Report) -> ProduceFailure {

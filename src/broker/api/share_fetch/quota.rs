@@ -53,7 +53,8 @@ pub(super) async fn acquire(
     let mut bytes = 0;
     for (_, result) in &mut results {
         if let Ok(delivered) = result {
-            delivered.trim(broker.record_turns(sender.ctx.client.spender())).await;
+            let turns = broker.record_turns(sender.ctx.client.spender());
+            delivered.trim(turns, broker.codec_memory()).await;
             bytes += delivered.bytes.end - delivered.bytes.start;
         }
     }

@@ -15,6 +15,8 @@ use crate::partition::fetch::read_bytes;
 use crate::peers::turns::Turns;
 use crate::protocol::records::batch::Batch;
 use crate::protocol::records::build::{BatchBuilder, BatchOptions};
+use crate::protocol::records::compression::demand;
+use crate::security::codec_memory::CodecMemory;
 
 /// Of the slice, and of a batch after decompression. Larger ones are sent as they are.
 const BYTES_MAX: usize = 16 << 20;
@@ -23,7 +25,7 @@ const SURPLUS_SHARE: i64 = 50;
 
 impl Delivered {
     /// Changes nothing if the batches cannot be read. The member then finds the damage.
-    pub async fn trim(&mut self, turns: Turns<'_>) {
+    pub async fn trim(&mut self, turns: Turns<'_>, memory: &CodecMemory) {
         let offsets = self.offsets.end - self.offsets.start;
         let surplus = offsets - acquired_among(&self.ranges, self.offsets.clone());
         let Range { start, end } = self.bytes;
@@ -46,7 +48,9 @@ impl Delivered {
         let Ok(whole) = whole else { return };
 
         let ranges = self.ranges.clone();
-        let trimmed = turns.run(move || trim_batches(whole, &ranges)).await;
+        let codec_bytes = demand::to_decompress_each(&whole, BYTES_MAX);
+        let trimmed =
+            turns.run_codec(memory, codec_bytes, move || trim_batches(whole, &ranges)).await;
         if let Some(trimmed) = trimmed.filter(|trimmed| (trimmed.len() as u64) < end - start) {
             self.bytes = 0..trimmed.len() as u64;
             self.source = BatchSource::Memory(trimmed);

@@ -14,6 +14,7 @@ use crate::partition::fetch::FetchError;
 use crate::partition::list_offsets::{ListOffsetsError, ListOffsetsParams, ListedOffset};
 use crate::partition::replica::LeadershipError;
 use crate::protocol::records::batch::Batch;
+use crate::protocol::records::compression::demand;
 use crate::remote::format::folder_of;
 use crate::remote::manifest::{Manifest, RemoteSegment};
 use crate::security::budget::Spender;
@@ -103,7 +104,8 @@ impl Tiering {
         params: ListOffsetsParams,
         deadline: Instant,
     ) -> Listed {
-        let local = partition.search_by_time(time_ms, params).await?;
+        let memory = Some(&self.cluster.codec_memory);
+        let local = partition.search_by_time_within(time_ms, params, memory).await?;
         let Some((manifest, start, local_start)) =
             self.remote_part(partition, params.current_epoch).await?
         else {
@@ -166,11 +168,12 @@ impl Tiering {
                 .expect("they were checked");
             batches
                 .retain(|it| it.max_timestamp_ms() >= time_ms && it.next_offset() <= segment.end);
-            if let Some(found) = self
-                .cluster
-                .record_turns(Spender::Topic(partition.topic_id))
-                .run(move || batches.iter().find_map(|it| first_record(it, time_ms, start)))
-                .await
+
+            let turns = self.cluster.record_turns(Spender::Topic(partition.topic_id));
+            let codec_bytes = batches.iter().map(demand::to_stream).max().unwrap_or_default();
+            let search = move || batches.iter().find_map(|it| first_record(it, time_ms, start));
+            if let Some(found) =
+                turns.run_codec(&self.cluster.codec_memory, codec_bytes, search).await
             {
                 return Ok(Some(found.into()));
             }

@@ -9,6 +9,8 @@ use std::io;
 use lz4_flex::block;
 use lz4_flex::frame::{BlockMode, BlockSize, FrameEncoder, FrameInfo};
 
+use super::demand::Demand;
+
 const MAGIC: u32 = 0x184d_2204;
 const VERSION: u8 = 1;
 /// The high bit of a block's size: it is stored as it is.
@@ -93,6 +95,21 @@ impl<'a> Blocks<'a> {
         out.truncate(filled);
         Ok(())
     }
+}
+
+pub(super) fn demand(data: &[u8]) -> Demand {
+    let mut demand = Demand::default();
+    let Ok(mut blocks) = Blocks::new(data) else { return demand };
+    let checksum_bytes = if blocks.block_checksums { 4 } else { 0 };
+
+    while let Ok(head) = cut_u32(&mut blocks.rest)
+        && let size @ 1.. = (head & !STORED_BIT) as usize
+        && cut(&mut blocks.rest, size + checksum_bytes).is_ok()
+    {
+        let bytes = blocks.block_bytes_max.min(size * RATIO_MAX);
+        demand.add(bytes, bytes);
+    }
+    demand
 }
 
 /// Frames as Kafka's own producer makes them.

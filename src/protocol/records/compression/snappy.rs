@@ -8,6 +8,8 @@ use std::io;
 
 use snap::raw;
 
+use super::demand::Demand;
+
 const MAGIC: &[u8; 8] = b"\x82SNAPPY\0";
 /// Magic, version and lowest compatible version.
 const FRAME_HEADER_BYTES: usize = 16;
@@ -70,6 +72,19 @@ impl<'a> Blocks<'a> {
         self.rest = rest;
         Ok(head)
     }
+}
+
+pub(super) fn demand(data: &[u8]) -> Demand {
+    let mut demand = Demand::default();
+    let Ok(mut blocks) = Blocks::new(data) else { return demand };
+
+    while let Ok(Some(block)) = blocks.cut_block()
+        && let Ok(claimed_bytes) = raw::decompress_len(block)
+    {
+        let bytes = claimed_bytes.min(RATIO_MAX * (block.len() + 1));
+        demand.add(bytes, bytes);
+    }
+    demand
 }
 
 fn invalid(reason: &'static str) -> io::Error {

@@ -6,6 +6,7 @@ use super::letter::{Omission, RecordCopy};
 use super::{BYTES_MAX, LetterError};
 use crate::partition::fetch::{FetchError, FetchParams, read_bytes};
 use crate::protocol::records::batch::Batch;
+use crate::protocol::records::compression::demand;
 use crate::protocol::records::record::Header;
 use crate::queues::share_partitions::task::Task;
 use crate::security::budget::Spender;
@@ -45,8 +46,11 @@ pub(super) async fn read(task: &Task, offsets: Vec<i64>) -> Result<Copies, Lette
 
     // A former leader may have truncated the file meanwhile.
     partition.end_offset_for(task.share.latest_epoch(), task.share.epoch).map_err(not_served)?;
-    let turns = task.queues.cluster.record_turns(Spender::Topic(partition.topic_id));
-    Ok(turns.run(move || decode(bytes, &offsets)).await)
+
+    let cluster = &task.queues.cluster;
+    let turns = cluster.record_turns(Spender::Topic(partition.topic_id));
+    let codec_bytes = demand::to_decompress_each(&bytes, DECOMPRESSED_BYTES_MAX);
+    Ok(turns.run_codec(&cluster.codec_memory, codec_bytes, move || decode(bytes, &offsets)).await)
 }
 
 fn decode(bytes: Bytes, offsets: &[i64]) -> Copies {
