@@ -64,16 +64,8 @@ def remove(cluster, id, directory):
 
 
 def add(cluster, id):
-    """Kafka's tool reads meta.properties, and refuses the version in that of a running Ottla. So it gets a copy."""
-    node = cluster.nodes[id]
-    copy = node.directory / "copy"
-    copy.mkdir(exist_ok=True)
-    properties = (node.data / "meta.properties").read_text()
-    (copy / "meta.properties").write_text(re.sub(r"(?m)^version=.*", "version=1", properties))
-
-    options = (node.directory / "server.properties").read_text()
-    (copy / "server.properties").write_text(f"{options}metadata.log.dir={copy}\n")
-    succeed(cluster, "metadata-quorum", "add-controller", config=copy / "server.properties")
+    """Kafka's tool reads the meta.properties of the running node, which is locked."""
+    succeed(cluster, "metadata-quorum", "add-controller", config=cluster.nodes[id].directory / "server.properties")
 
 
 def add_by_ottlas_tool(cluster, id):

@@ -3,6 +3,7 @@
 import base64
 import json
 import shutil
+import subprocess
 import tarfile
 import tempfile
 import time
@@ -278,3 +279,29 @@ def test_what_kafka_left_goes_on_here_and_back_to_kafka(request, java, made, nam
     kafka.stop()
 
     assert differing(after_kafka, seen(opened_by(here.kind, kafka, made))) == {}
+
+
+def test_kafka_refuses_a_crashed_directory_until_its_journal_is_replayed(request, java, made):
+    if request.config.getoption("--broker") == "kafka":
+        pytest.skip("Kafka has no journal")
+
+    def contents():
+        return {file: file.read_bytes() for file in here.data.rglob("*") if file.is_file() and file.name != ".lock"}
+
+    here = brokers.make("ottla", tempfile.mkdtemp(prefix="crashed-"), UNTOUCHED)
+    made.append(here.start())
+    admin = AdminClient({"bootstrap.servers": here.address})
+    admin.create_topics([NewTopic("kept", 1, 1, config=KEEP)])["kept"].result()
+    send(here, "kept", 20)
+    here.kill()
+
+    before = contents()
+    refused = brokers.make("kafka", here.directory, {"node.id": properties(here.data)["node.id"], **UNTOUCHED})
+    with pytest.raises(RuntimeError, match="Stored node id -1"):
+        refused.start()
+    assert contents() == before
+
+    subprocess.run([here.binary, "storage", "replay", "--data-dir", here.data], check=True)
+    consumer = Consumer({"bootstrap.servers": opened_by("kafka", here, made).address, "group.id": "reader"})
+    assert consumer.get_watermark_offsets(TopicPartition("kept", 0), timeout=60) == (0, 20)
+    consumer.close()

@@ -34,7 +34,7 @@ def storage(node, *arguments):
 
 
 def locks(node):
-    return ["version=1" not in file.read_text().split() for file in node.directory.glob("*/meta.properties")]
+    return ["node\\.id=-1" in file.read_text().split() for file in node.directory.glob("*/meta.properties")]
 
 
 def sizes(node):

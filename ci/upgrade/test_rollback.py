@@ -17,7 +17,7 @@ def test_the_release_changes_no_file_of_a_crashed_node_and_starts_after_a_replay
     before = contents()
 
     released.binary = builds.RELEASED
-    with pytest.raises(RuntimeError, match="run-ottla-storage-replay-first"):
+    with pytest.raises(RuntimeError, match="node.id=-1 is no node"):
         released.start()
     assert contents() == before
 

@@ -160,9 +160,10 @@ impl DirectoryFiles {
         }
     }
 
-    /// Changes the version in `meta.properties`, durably.
+    /// Adds or removes the lock in `meta.properties`, durably.
     pub(super) async fn set_access(&self, access: Access) -> Result<(), DirectoryError> {
-        if access != self.access() {
+        // Kafka's tools cannot read a file with the lock of 0.4.0.
+        if access != self.access() || self.properties.has_old_lock {
             self.replace(meta_properties::FILE_NAME, &self.properties.render_for(access)).await?;
             self.locks_others_out.store(access == Access::Locked, Ordering::Relaxed);
         }

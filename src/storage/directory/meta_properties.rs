@@ -16,8 +16,10 @@ pub struct MetaProperties {
     pub node_id: NodeId,
     /// `None` if an old Kafka wrote the file. The directory gets an id then.
     pub directory_id: Option<DirectoryId>,
-    /// What the version said when the file was read.
+    /// What the file said when it was read.
     pub(super) access: Access,
+    /// The file had `LOCKED_VERSION` when it was read.
+    pub(super) has_old_lock: bool,
     /// The file has `broker.id`, and version 0 while it is unlocked. Kafka's migration from
     /// ZooKeeper leaves it so, and Kafka gets it back so.
     is_from_zookeeper: bool,
@@ -32,7 +34,17 @@ pub(super) enum Access {
     Locked,
 }
 
-/// Other programs print the version that they refuse, so it tells the operator what to do.
+/// The last line of a locked file. For Java it gives `node.id` a second value, which wins. Brokers
+/// compare that with their own id and refuse the directory, while Kafka's tools only parse the
+/// file. The backslash hides the line from scripts that search for the key.
+const LOCK_LINE: &str = "node\\.id=-1";
+
+/// Kafka's refusal names this file, and suggests to remove all data.
+const LOCK_ADVICE: &str = "\
+    #Ottla runs here, or has crashed. The next line keeps other programs out, which would miss the\n\
+    #records in its journal. Do not remove the line or any data: run `ottla storage replay`.\n";
+
+/// Release 0.4.0 locked a directory by this version, which Kafka's tools refuse, too.
 #[doc(hidden)]
 pub const LOCKED_VERSION: &str = "1-run-ottla-storage-replay-first";
 
@@ -55,6 +67,7 @@ impl MetaProperties {
             node_id,
             directory_id: Some(directory_id),
             access: Access::Unlocked,
+            has_old_lock: false,
             is_from_zookeeper: false,
             others: BTreeMap::new(),
         }
@@ -62,17 +75,18 @@ impl MetaProperties {
 
     pub fn parse(text: &str) -> Result<MetaProperties, FormatError> {
         let mut found = parse(text)?;
+        let has_lock_line = text.lines().any(is_lock_line);
         let end = text.lines().count();
         let has_node_id = found.contains_key(NODE_ID);
         let has_broker_id = found.contains_key(BROKER_ID);
         let mut take = |key: &str| found.remove(key);
         let missing = |key: &str| FormatError::at(end, format!("the file ends without {key}"));
         let (line, version) = take(VERSION).ok_or_else(|| missing(VERSION))?;
-        let access = if version == LOCKED_VERSION { Access::Locked } else { Access::Unlocked };
+        let has_old_lock = version == LOCKED_VERSION;
+        let access = if has_lock_line || has_old_lock { Access::Locked } else { Access::Unlocked };
         let is_from_zookeeper = match version.as_str() {
             "0" if has_broker_id => true,
-            "1" => false,
-            LOCKED_VERSION => has_broker_id && !has_node_id,
+            "1" | LOCKED_VERSION => access == Access::Locked && has_broker_id && !has_node_id,
             "0" => {
                 let problem = "version=0 is from a Kafka with ZooKeeper, and needs broker.id";
                 return Err(FormatError::at(line, problem));
@@ -103,7 +117,15 @@ impl MetaProperties {
             let problem = "the checksum does not match. Correct the file, and remove this line";
             return Err(FormatError::at(1, problem));
         }
-        Ok(MetaProperties { cluster_id, node_id, directory_id, access, is_from_zookeeper, others })
+        Ok(MetaProperties {
+            cluster_id,
+            node_id,
+            directory_id,
+            access,
+            has_old_lock,
+            is_from_zookeeper,
+            others,
+        })
     }
 
     /// Whether Ottla runs in the directory, or has crashed there.
@@ -123,11 +145,8 @@ impl MetaProperties {
     }
 
     pub(super) fn render_for(&self, access: Access) -> String {
-        let version = match access {
-            Access::Unlocked if self.is_from_zookeeper => "0",
-            Access::Unlocked => "1",
-            Access::Locked => LOCKED_VERSION,
-        };
+        // With version 0, Kafka would not read the lock.
+        let version = if self.is_from_zookeeper && access == Access::Unlocked { "0" } else { "1" };
         let id_key = if self.is_from_zookeeper { BROKER_ID } else { NODE_ID };
 
         let mut all = self.others.clone();
@@ -137,8 +156,12 @@ impl MetaProperties {
         if let Some(id) = self.directory_id {
             all.insert(DIRECTORY_ID.to_owned(), id.to_string());
         }
-        let lines: String =
+
+        let mut lines: String =
             all.iter().map(|(key, value)| format!("{}={}\n", escape(key), escape(value))).collect();
+        if access == Access::Locked {
+            lines += &format!("{LOCK_ADVICE}{LOCK_LINE}\n");
+        }
         format!("{CHECKSUM}{:08x}\n{lines}", records::crc(0, lines.as_bytes()))
     }
 }
@@ -171,13 +194,17 @@ fn directory_id(line: usize, text: &str) -> Result<DirectoryId, FormatError> {
     }
 }
 
-/// Keys with their lines and values. Later lines win over earlier ones.
+fn is_lock_line(line: &str) -> bool {
+    line.trim_matches(BLANK) == LOCK_LINE
+}
+
+/// Keys with their lines and values, without the lock. Later lines win over earlier ones.
 fn parse(text: &str) -> Result<BTreeMap<String, (usize, String)>, FormatError> {
     let mut found = BTreeMap::new();
     let mut lines = (1..).zip(text.lines());
     while let Some((line, first)) = lines.next() {
         let mut logical = first.trim_start_matches(BLANK).to_owned();
-        if logical.is_empty() || logical.starts_with(['#', '!']) {
+        if logical.is_empty() || logical.starts_with(['#', '!']) || is_lock_line(&logical) {
             continue;
         }
         while ends_escaped(&logical) {
@@ -289,21 +316,36 @@ mod tests {
     }
 
     #[test]
+    fn a_lock_keeps_the_version_and_ends_the_file_with_an_id_that_no_broker_has() {
+        let unlocked = MetaProperties::parse(GOLDEN).unwrap();
+        let text = unlocked.render_for(Access::Locked);
+        assert!(text.contains("\nversion=1\n") && text.ends_with("\nnode\\.id=-1\n"), "{text}");
+        assert_eq!(text.matches("node.id").count(), 1, "scripts find only the real id");
+
+        let of_0_4_0 = GOLDEN.replace("version=1", &format!("version={LOCKED_VERSION}"));
+        for text in [text.clone(), text.replace('\n', "\r\n"), of_0_4_0] {
+            let locked = MetaProperties::parse(&text).unwrap();
+            assert!(locked.is_locked());
+            assert_eq!(locked.render(), unlocked.render());
+        }
+    }
+
+    #[test]
     fn a_flipped_bit_is_refused_and_an_edit_is_not() {
-        let written = MetaProperties::parse(GOLDEN).unwrap();
-        let text = written.render();
-        for bit in 0..8 * text.len() {
-            let mut bytes = text.clone().into_bytes();
-            bytes[bit / 8] ^= 1 << (bit % 8);
-            if let Ok(Ok(read)) = str::from_utf8(&bytes).map(MetaProperties::parse) {
-                assert_eq!(
-                    MetaProperties { others: BTreeMap::new(), ..read },
-                    written,
-                    "bit {bit}"
-                );
+        let unlocked = MetaProperties::parse(GOLDEN).unwrap();
+        for access in [Access::Unlocked, Access::Locked] {
+            let text = unlocked.render_for(access);
+            for bit in 0..8 * text.len() {
+                let mut bytes = text.clone().into_bytes();
+                bytes[bit / 8] ^= 1 << (bit % 8);
+                if let Ok(Ok(read)) = str::from_utf8(&bytes).map(MetaProperties::parse) {
+                    let known = MetaProperties { others: BTreeMap::new(), ..read };
+                    assert_eq!(known, MetaProperties { access, ..unlocked.clone() }, "bit {bit}");
+                }
             }
         }
 
+        let text = unlocked.render();
         let edited = MetaProperties::parse(&text.replace("node.id=1", "node.id=12")).unwrap();
         assert_eq!(edited.node_id, NodeId(12));
     }

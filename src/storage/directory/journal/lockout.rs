@@ -1,6 +1,6 @@
 //! Keeps Kafka and earlier releases out of log directories that may need their journals.
 //!
-//! A locked `meta.properties` has a version that those programs refuse before they change a file.
+//! A locked `meta.properties` has a node id that those programs refuse before they change a file.
 //! Kafka would go on without a directory that it cannot read, unless that has the metadata log. So
 //! the metadata directory is locked first, and unlocked last.
 //!

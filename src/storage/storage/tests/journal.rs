@@ -9,7 +9,7 @@ use crate::config::broker::BrokerConfig;
 use crate::config::builder::ExpectedCluster;
 use crate::directory::flusher::Flushable;
 use crate::directory::journal::frame::{Append, BLOCK_BYTES, FrameBuilder, UncheckedFrame};
-use crate::directory::meta_properties::LOCKED_VERSION;
+use crate::directory::meta_properties::MetaProperties;
 use crate::directory::startup::{self, Copies};
 use crate::env::disk::Disk;
 use crate::log::small_appends::BatchMark;
@@ -82,7 +82,7 @@ fn batches_in(disk: &MemoryDisk, path: &Path) -> Vec<Batch> {
 
 pub fn is_locked(disk: &MemoryDisk, directory: &str) -> bool {
     let text = disk.contents(&Path::new(directory).join("meta.properties")).unwrap();
-    String::from_utf8(text).unwrap().contains(LOCKED_VERSION)
+    MetaProperties::parse(str::from_utf8(&text).unwrap()).unwrap().is_locked()
 }
 
 pub async fn replay_and_unlock(env: &MemoryEnv) -> Result<(), String> {
