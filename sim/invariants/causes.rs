@@ -49,8 +49,6 @@
 //!   Cause: The leader's first segment had vanished.
 //! - **`log-start-offset-checkpoint` is missing**. Excused: The answers after that start, in the
 //!   sweep. Cause: The file was removed or emptied.
-//! - **A stop comes while a new log waits**. Excused: A stop that is not clean, in
-//!   `run/operator.rs`. Cause: This process has not opened one of the node's replicas.
 //! - **A deletion finds no space**. Excused: A deletion that does not end, in `run/leaks.rs`; the
 //!   last stop is left out. Cause: This process has met a shortage, and the plan has large files.
 //!

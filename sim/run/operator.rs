@@ -5,7 +5,7 @@
 //! left. A full disk is no reason to stop. The operator starts such a broker again as the fault's
 //! plan says, after a power cycle or without one, and waits longer each time. A broker that stops
 //! without a reason ends the run. A broker that served, was asked to stop and has a sound disk must
-//! leave the marker of a clean shutdown, if it has opened all its logs.
+//! leave the marker of a clean shutdown.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -15,7 +15,6 @@ use std::time::Duration;
 use ottla::directory::reserve::FILE_PREFIX;
 use ottla::env::probe::Event;
 use ottla::metadata::image::MetadataImage;
-use ottla::types::{TopicId, TopicIdPartition};
 
 use crate::disk::faults::FailureReason;
 use crate::disk::power_loss::SurvivingWrites;
@@ -71,8 +70,6 @@ struct BrokerState {
     stops: u32,
     /// The process that did not serve a log, by its incarnation.
     log_refused_by: Option<u64>,
-    /// The logs that its latest process has opened, and has not deleted since.
-    open_logs: BTreeSet<TopicIdPartition>,
     stop_requested: Option<StopRequest>,
     /// All that it kept may be gone.
     data_lost: bool,
@@ -137,15 +134,8 @@ impl Operator {
         self.unexpected_stop.lock().unwrap().clone()
     }
 
-    /// A process of `broker` ended by itself. `image` is the committed metadata.
-    pub fn on_exit(
-        &self,
-        world: &World,
-        seed: u64,
-        broker: usize,
-        exit: &Result<(), String>,
-        image: &MetadataImage,
-    ) {
+    /// A process of `broker` ended by itself.
+    pub fn on_exit(&self, world: &World, seed: u64, broker: usize, exit: &Result<(), String>) {
         let reasons = world.disk(broker).reasons();
         let damaged = self.has_lost_data(broker);
         if exit.is_ok()
@@ -154,8 +144,7 @@ impl Operator {
             let refused = self.has_refused_log(broker, world.incarnation(broker));
             // A leap ends the time that a stop gives its disks.
             let has_leaped = world.scheduler.leaped() != request.leaped;
-            let lacks_log = self.has_unopened_log(broker, image);
-            let is_excused = !reasons.is_empty() || damaged || refused || has_leaped || lacks_log;
+            let is_excused = !reasons.is_empty() || damaged || refused || has_leaped;
             let should_be_clean = world.is_serving(broker) && !is_excused;
             if should_be_clean && !is_clean(world, broker) {
                 let why = format!("{} stopped in order, and not cleanly", world.name(broker));
@@ -207,8 +196,6 @@ impl Operator {
     /// A log directory goes offline, or a log is not served, only over a fault of its disk. Then
     /// the broker is started again.
     pub fn on_probe(&self, world: &World, seed: u64, node: usize, event: &Event) {
-        self.track_open_logs(node, event);
-
         let what = match event {
             Event::DirectoryOffline { directory } => format!("takes {directory} offline"),
             Event::LogNotOpened { topic, partition, why, .. } => {
@@ -233,33 +220,6 @@ impl Operator {
         let mut brokers = self.brokers.lock().unwrap();
         let requested = &mut brokers.get_mut(&broker)?.stop_requested;
         requested.take_if(|request| request.incarnation == incarnation)
-    }
-
-    fn track_open_logs(&self, broker: usize, event: &Event) {
-        let brokers = &mut *self.brokers.lock().unwrap();
-        let open_logs = &mut brokers.entry(broker).or_default().open_logs;
-
-        match *event {
-            // Each process opens its metadata log first.
-            Event::LogOpened { topic: TopicId::METADATA, .. } => open_logs.clear(),
-            Event::LogOpened { topic, partition, .. } => _ = open_logs.insert((topic, partition)),
-            Event::LogDeleted { topic, partition } => _ = open_logs.remove(&(topic, partition)),
-            _ => {}
-        }
-    }
-
-    /// A new log may wait for the deletion of an old one of its name, or for a disk that seems slow.
-    /// A stop does not open it, and leaves its recovery to the next start.
-    fn has_unopened_log(&self, broker: usize, image: &MetadataImage) -> bool {
-        let brokers = &mut *self.brokers.lock().unwrap();
-        let open_logs = &brokers.entry(broker).or_default().open_logs;
-
-        image.topics.values().any(|topic| {
-            topic.partitions.iter().any(|(&index, partition)| {
-                partition.replicas.contains(&id_of(broker))
-                    && !open_logs.contains(&(topic.id, index))
-            })
-        })
     }
 
     fn has_refused_log(&self, broker: usize, incarnation: u64) -> bool {

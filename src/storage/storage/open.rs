@@ -52,7 +52,7 @@ pub struct LogToOpen {
     pub(super) located: LocatedLog,
     config: Arc<TopicConfig>,
     /// `None` if the replica is new, and so has acknowledged nothing.
-    last_stop: Option<LastStop>,
+    pub(super) last_stop: Option<LastStop>,
     /// Why the damaged log could not be set aside.
     pub(super) last_error: Option<String>,
 }

@@ -20,10 +20,12 @@ use crate::directory::health::HANGING;
 use crate::directory::journal::lockout;
 use crate::directory::reserve::ReserveUse;
 use crate::env::clock::Clock;
+use crate::env::disk::Disk;
 use crate::env::{Env, Task};
 use crate::partition::replica::confirmation::LastStop;
 use crate::storage::Storage;
 use crate::storage::checkpoint::CheckpointOutcome;
+use crate::storage::open::LogToOpen;
 use crate::types::{BrokerEpoch, Offset};
 
 const HANG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -63,8 +65,10 @@ impl Storage {
 
         // A clean stop must not hide that a replica is unconfirmed since a crash. Without an epoch the next start
         // counts as one after a crash, but recovers no log.
-        let is_suspect =
-            partitions.iter().any(|partition| partition.unconfirmed() == Some(LastStop::Crash));
+        let is_suspect = partitions
+            .iter()
+            .any(|partition| partition.unconfirmed() == Some(LastStop::Crash))
+            || self.partitions.waiting().iter().any(|log| log.last_stop == Some(LastStop::Crash));
         let (metadata_end, epoch) = durable();
         let epoch = epoch.filter(|_| !is_suspect);
 
@@ -114,6 +118,15 @@ impl Storage {
         }
     }
 
+    /// How many logs wait to be opened in `directory`, and have no files yet that a start could recover.
+    fn uncreated_in(&self, directory: &Arc<LogDirectory>) -> usize {
+        let is_uncreated = |log: &&LogToOpen| {
+            let exists = || self.env.disk().exists(&directory.files.log_path(&log.name()));
+            Arc::ptr_eq(&log.located.directory, directory) && matches!(exists(), Ok(false))
+        };
+        self.partitions.waiting().iter().filter(is_uncreated).count()
+    }
+
     async fn close_directory(
         &self,
         directory: &Arc<LogDirectory>,
@@ -144,7 +157,7 @@ impl Storage {
             return;
         }
         // The next start must recover these, if it needs them.
-        let logs = self.partitions.unclosed_in(directory);
+        let logs = self.partitions.unclosed_in(directory) - self.uncreated_in(directory);
         if logs > 0 {
             let path = directory.files.path().display();
             warn!(directory = %path, logs, "not shut down cleanly: some logs could not be opened or deleted");

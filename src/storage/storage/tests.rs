@@ -9,6 +9,7 @@ use ottla_testkit::memory::{Call, MemoryDisk, MemoryEnv};
 
 use self::node::{Node, run};
 use super::*;
+use crate::directory::reserve::ReserveUse;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::protocol::records::batch::Batch;
@@ -58,4 +59,25 @@ fn a_deletion_is_completed_however_long_its_calls_fail() {
             assert!(!has_files(), "{failing:?}");
         });
     }
+}
+
+#[test]
+fn a_stop_is_clean_while_a_new_log_waits_for_space() {
+    run(&MemoryDisk::default(), 1, async |env| {
+        let mut node = Node::start(&env, node::Promises::default()).await.unwrap();
+        let full = io::Error::from(io::ErrorKind::StorageFull);
+        node.storage.directories.iter().for_each(|directory| {
+            directory.flusher.reserve().release_if_full(&full, ReserveUse::Essential);
+        });
+        node.promises.create(node::TOPIC_ID, &[]);
+        node.apply().await;
+        assert_eq!(node.storage.partitions.unopened_count(), 1);
+
+        node.storage.stop(None, || (Offset(0), None)).await;
+        for directory in ["/a", "/b"] {
+            assert!(
+                env.disk().contents(&Path::new(directory).join(".kafka_cleanshutdown")).is_some()
+            );
+        }
+    });
 }
