@@ -20,8 +20,6 @@ pub struct Surroundings {
     pub segments: usize,
     /// The transactions without a coordinator that an operator makes, and may fail to abort.
     pub orphans: usize,
-    /// A deletion may wait behind the removal of large files, which may outlast the run.
-    pub may_delete_late: bool,
     pub fetch_sessions_max: usize,
     pub store_cache_bytes_max: usize,
 }
@@ -95,7 +93,6 @@ const RULES: &[(Idle, &[&str])] = &[
     (LateAtMost(|node| if node.orphans > 0 { usize::MAX } else { 0 }), &[
         "cluster_partition_laststableoffsetlag",
     ]),
-    (AtMost(|node| if node.may_delete_late { usize::MAX } else { 0 }), &["tasks{delete-logs}"]),
     (LateOne, &["disk_reserve_intact"]),
     (LateAtMost(|node| FILES_BESIDE + FILES_PER_SEGMENT * node.segments), &["open_files"]),
     (LateZero, &[

@@ -49,8 +49,6 @@
 //!   Cause: The leader's first segment had vanished.
 //! - **`log-start-offset-checkpoint` is missing**. Excused: The answers after that start, in the
 //!   sweep. Cause: The file was removed or emptied.
-//! - **A deletion finds no space**. Excused: A deletion that does not end, in `run/leaks.rs`; the
-//!   last stop is left out. Cause: This process has met a shortage, and the plan has large files.
 //!
 //! Four things are no excuses, because Kafka's protocol specifies them:
 //!

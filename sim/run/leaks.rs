@@ -9,7 +9,6 @@ use std::time::Duration;
 use ottla::server::gauges::Gauges;
 
 use crate::check::gauges::{Busy, Reading, Surroundings};
-use crate::disk::faults::FailureReason;
 use crate::disk::files_below;
 use crate::disk::volume::Volume;
 use crate::invariants::{Invariant, Violation};
@@ -119,23 +118,9 @@ fn surroundings(world: &World, plan: &Plan, node: usize) -> Surroundings {
         lost: if must_time_out { 0 } else { lost },
         segments: world.disk(node).with_volume(count_segments),
         orphans: plan.operations.iter().filter(makes_orphan).count(),
-        may_delete_late: may_delete_late(world, plan, node),
         fetch_sessions_max: plan.limit("max.incremental.fetch.session.cache.slots"),
         store_cache_bytes_max: plan.limit("object.store.cache.bytes"),
     }
-}
-
-/// Whether a deletion on `node` waits for the removal of large files. A stop would wait for it.
-pub fn has_late_deletion(world: &World, plan: &Plan, node: usize) -> bool {
-    let is_deleting = world.tasks(node).get("delete-logs").is_some_and(|count| *count > 0);
-    is_deleting && may_delete_late(world, plan, node)
-}
-
-/// A deletion that finds no space or no descriptors empties its log first, behind all other removals.
-fn may_delete_late(world: &World, plan: &Plan, node: usize) -> bool {
-    let reasons = world.disk(node).reasons();
-    let has_met_shortage = reasons.iter().any(|reason| *reason != FailureReason::Error);
-    has_met_shortage && plan.device.size_scale > 0
 }
 
 /// Closed segments of the metadata log must not stay open, so they do not count.

@@ -37,7 +37,6 @@ use crate::fields::{Fields, Seen};
 use crate::history::{Entry, HistoryEvent};
 use crate::idle;
 use crate::lasting::{self, Scene};
-use crate::leaks;
 use crate::nemesis::Nemesis;
 use crate::operator::{Operator, Restart};
 use crate::plan::fault::{Class, Fault, PlannedFault};
@@ -292,8 +291,7 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     if budget.is_intact() {
         settle(&world, &plan, &observers).await?;
     }
-    let has_late_deletion = |node| leaks::has_late_deletion(&world, &plan, node);
-    if plan.last_stop && !(0..plan.nodes.len()).any(has_late_deletion) {
+    if plan.last_stop {
         stop_nodes(&world, &operator, &nodes).await?;
     }
     kill_at_end(&world, &plan);

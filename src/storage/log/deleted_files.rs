@@ -56,6 +56,17 @@ pub fn remove_in_background<E: Env>(env: &E, paths: Vec<PathBuf>) {
 /// The log is marked first. Otherwise, if the process ends and the partition comes back to this broker, the files
 /// that are left would pass for the whole log. A full disk has no room for a new file, so a small one is renamed.
 pub async fn empty_log<E: Env>(env: &E, dir: &Path) -> Result<(), WriteError> {
+    free_space_of_log(env, dir, u64::MAX).await.map(drop)
+}
+
+/// As `empty_log`, until `wanted_bytes` are free. Returns the bytes of the removed files.
+///
+/// The files do not join the queue of large removals, because their caller waits for the space.
+pub(crate) async fn free_space_of_log<E: Env>(
+    env: &E,
+    dir: &Path,
+    wanted_bytes: u64,
+) -> Result<u64, WriteError> {
     let disk = env.disk();
     let entries = disk.list(dir).map_err(WriteError::of_write)?;
     let mut names: Vec<&str> = entries.iter().map(|entry| &entry.name[..]).collect();
@@ -69,8 +80,20 @@ pub async fn empty_log<E: Env>(env: &E, dir: &Path) -> Result<(), WriteError> {
     if !names.is_empty() {
         disk.sync_dir(dir).await.map_err(WriteError::of_sync)?;
     }
-    try_remove(env, names.iter().map(|name| dir.join(name)).collect()).await;
-    Ok(())
+
+    let mut freed_bytes = 0;
+    for path in names.iter().map(|name| dir.join(name)) {
+        if freed_bytes >= wanted_bytes {
+            break;
+        }
+
+        // A file that stays is tried again by the next attempt, or goes with its directory.
+        let len = disk.len(&path).unwrap_or(0);
+        if disk.remove(&path).is_ok() {
+            freed_bytes += len;
+        }
+    }
+    Ok(freed_bytes)
 }
 
 async fn retry<E: Env>(env: E, mut remaining: Vec<PathBuf>) {

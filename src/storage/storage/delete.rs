@@ -2,7 +2,7 @@
 //!
 //! | Durable step | A start after it finds |
 //! |---|---|
-//! | 0. Only on a full disk: the log is emptied, and marked | a marked log, which it never opens |
+//! | 0. Only on a full disk: the log is marked, and loses some files | a marked log, which it never opens |
 //! | 1. The checkpoints lose the entries of the log | a stray log, which it quarantines |
 //! | 2. The log is renamed to `-delete` | a deleted log, which it removes |
 //! | 3. Its files are removed | nothing |
@@ -21,7 +21,7 @@ use crate::directory::name::{LogState, TopicPartition};
 use crate::env::clock::Clock;
 use crate::env::disk::Disk;
 use crate::env::{Env, probe};
-use crate::log::deleted_files::empty_log;
+use crate::log::deleted_files::free_space_of_log;
 use crate::log::write_error::WriteError;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::topic::Topic;
@@ -32,6 +32,9 @@ use crate::storage::state::{ReplicaEvent, UndeletedLog};
 use crate::storage::{Change, Storage};
 use crate::types::bound::Bound;
 use crate::types::{DirectoryId, TopicId, TopicIdPartition};
+
+/// This is room for the checkpoints of a directory with very many logs, and for its reserve.
+const FREED_BYTES_PER_ATTEMPT: u64 = 64 << 20;
 
 /// A log that is not served any more, and has to lose its name.
 struct Removal {
@@ -287,21 +290,32 @@ impl Storage {
         let deleted: Vec<_> = logs.iter().filter(may_empty).collect();
         let mut done = self.rewrite_checkpoints(directory).await;
         while done == CheckpointOutcome::DiskFull && !deleted.is_empty() && !self.is_stopping() {
-            for Removal { name, partition, .. } in &deleted {
-                if let Some(partition) = partition {
-                    partition.wait_until_unused().await;
-                }
-                match empty_log(&self.env, &directory.files.log_path(name)).await {
-                    // An earlier attempt has renamed it.
-                    Err(WriteError::Failed(error)) if error.kind() == io::ErrorKind::NotFound => {}
-                    Err(error) => _ = directory.flusher.on_error(&error, None),
-                    Ok(()) => {}
-                }
-            }
+            self.free_some_space(directory, &deleted).await;
             self.env.clock().sleep(DISK_FULL_RETRY_INTERVAL).await;
             done = self.rewrite_checkpoints(directory).await;
         }
         done == CheckpointOutcome::Written
+    }
+
+    /// Step 0 for one attempt. The rest of the files go after the logs have lost their names, so
+    /// that a new topic of such a name does not wait for them.
+    async fn free_some_space(&self, directory: &LogDirectory, logs: &[&Removal]) {
+        let mut wanted_bytes = FREED_BYTES_PER_ATTEMPT;
+
+        for Removal { name, partition, .. } in logs {
+            if let Some(partition) = partition {
+                partition.wait_until_unused().await;
+            }
+
+            match free_space_of_log(&self.env, &directory.files.log_path(name), wanted_bytes).await
+            {
+                Ok(freed_bytes) if freed_bytes >= wanted_bytes => return,
+                Ok(freed_bytes) => wanted_bytes -= freed_bytes,
+                // An earlier attempt has renamed it.
+                Err(WriteError::Failed(error)) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => _ = directory.flusher.on_error(&error, None),
+            }
+        }
     }
 }
 

@@ -484,6 +484,20 @@ fn a_log_that_was_partly_emptied_is_not_opened() {
 }
 
 #[test]
+fn a_deleted_log_loses_only_the_files_whose_space_is_wanted() {
+    run(async {
+        let env = memory();
+        let known = close(three_segments(&env, &small()).await).await;
+        let first_len = env.disk().len(&path(0, FileKind::Log)).unwrap();
+
+        let freed = crate::log::deleted_files::free_space_of_log(&env, Path::new(DIR), first_len);
+        assert!(freed.await.unwrap() >= first_len);
+        assert!(env.disk().contents(&path(2, FileKind::Log)).is_some());
+        assert!(matches!(open(&env, &small(), known).await, Err(OpenError::Deleted { .. })));
+    });
+}
+
+#[test]
 fn checkpoints_write_a_large_producer_snapshot_only_after_many_more_bytes_of_records() {
     run(async {
         let env = memory();
