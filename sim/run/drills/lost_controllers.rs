@@ -159,10 +159,8 @@ impl Drills {
 
         self.world.kill(voters[0], Kill::Process);
         within!(self, 2 * PATIENCE_MS, self.checker.controller_elections() > elections);
-
-        // A rival may depose the first leader before it commits, and then the elections begin again.
         let end = self.checker.metadata_end();
-        within!(self, 3 * PATIENCE_MS, self.checker.metadata_end() > end);
+        within!(self, PATIENCE_MS, self.checker.metadata_end() > end);
 
         self.set_sync_ms(&voters[1..], None);
         self.world.start(voters[0]);

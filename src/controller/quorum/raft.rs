@@ -709,9 +709,10 @@ impl Raft {
         now.after(self.options.election_timeout / 2)
     }
 
-    /// A random time between one and two election timeouts from now.
+    /// A random time between one and two election timeouts from now. The voters are as patient as
+    /// the candidate, or one of them would stand before the winner's slow writes are done.
     fn election_time(&mut self, now: Instant) -> Instant {
-        let timeout = self.options.election_timeout;
+        let timeout = self.options.election_timeout * self.patience();
         now.after(timeout + timeout.mul_f64(self.random_fraction()))
     }
 

@@ -178,7 +178,7 @@ impl Raft {
 
     pub(super) fn candidate(&mut self, now: Instant, retries: u32) -> Role {
         let tally = self.new_tally();
-        let elect_at = now.after(self.election_time(now).since(now) * self.patience());
+        let elect_at = self.election_time(now);
         Role::Candidate { tally, elect_at, retries, lost: false }
     }
 

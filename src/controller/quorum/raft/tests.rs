@@ -606,6 +606,18 @@ fn after_several_failed_elections_a_loser_leaves_the_winner_its_time() {
 }
 
 #[test]
+fn after_several_failed_elections_a_voter_leaves_its_candidate_as_much_time() {
+    let (mut raft, _) = start(5, state(7, None, None));
+    let vote = VoteRequest { candidate: key(2), epoch: LeaderEpoch(8), ..vote_of(&raft, false) };
+    let mut effects = vec![];
+    raft.on_vote_request(7, vote, None, START, &mut effects);
+    assert_eq!(response(&mut effects), Ok(ResponseBody::Vote { granted: true }));
+
+    let Role::Unattached { elect_at } = raft.role() else { panic!("it knows no leader") };
+    assert!(*elect_at >= START.after(4 * OPTIONS.election_timeout));
+}
+
+#[test]
 fn a_candidate_tries_again_early_only_when_it_cannot_win() {
     let (mut raft, _) = start(3, state(6, None, Some(1)));
     let elect_at = |raft: &Raft| match raft.role() {
