@@ -214,9 +214,10 @@ impl<E: Env> SegmentToCheck<E> {
         let are_offsets_right = check.offsets.is_right(&derived.offsets);
         let are_times_right = check.times.is_right(&derived.times) && has_last_time;
 
+        // An index that only lacks entries may be from a time with a larger `index.interval.bytes`.
         let mut replaced = Vec::new();
         if !are_offsets_right || is_coarse {
-            replaced.push((FileKind::Index, &derived.offsets, are_offsets_right));
+            replaced.push((FileKind::Index, &derived.offsets, check.offsets.has_no_wrong_entry()));
         }
         if !are_times_right {
             replaced.push((FileKind::TimeIndex, &derived.times, are_times_right));
@@ -271,12 +272,16 @@ impl StoredIndex {
         }
     }
 
+    fn has_no_wrong_entry(&self) -> bool {
+        self.bytes.is_some() && self.unconfirmed.is_empty()
+    }
+
     fn is_right(&self, derived: &[u8]) -> bool {
         let Some(bytes) = &self.bytes else { return false };
         // A restart near the end of the segment may cost the offset index its last entry.
         let is_shortened =
             derived.starts_with(bytes) && derived.len() - bytes.len() > OFFSET_ENTRY_BYTES as usize;
-        self.unconfirmed.is_empty() && !is_shortened
+        self.has_no_wrong_entry() && !is_shortened
     }
 }
 
