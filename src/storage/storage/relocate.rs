@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use ottla_base::{info, warn};
 
 use crate::directory::LogDirectory;
@@ -66,7 +67,7 @@ struct LogCopy {
 enum MoveError {
     #[error("it was cancelled, or the partition was removed")]
     Cancelled,
-    #[error("the log was truncated or compacted meanwhile")]
+    #[error("the log was trimmed, truncated or compacted meanwhile")]
     LogChanged,
     #[error("{} could not be deleted; a restart quarantines it", .0.display())]
     NameTaken(PathBuf),
@@ -202,7 +203,7 @@ impl Storage {
         let LogMove { partition, to, .. } = moving;
         let name = TopicPartition::new(&*partition.topic, partition.index);
         let source = partition.copy_source();
-        let mut first = partition.read_to_copy(source.start).await?;
+        let mut first = read_unless_changed(partition, source, source.start).await?;
         let first = Batch::split(&mut first)?.map(|batch| batch.header().base_offset());
         // Compaction may have removed the first batches. The log begins where it did all the same.
         let log_start = first.map_or(source.start, |first| first.min(source.start));
@@ -247,7 +248,7 @@ impl Storage {
         }
         let mut bytes = match from < source.end {
             // The log may begin in the middle of its first batch.
-            true => moving.partition.read_to_copy(from.max(source.start)).await?,
+            true => read_unless_changed(&moving.partition, source, from.max(source.start)).await?,
             false => return Ok(0),
         };
         let (mut batches, len) = (Vec::new(), bytes.len() as u64);
@@ -439,4 +440,23 @@ impl Storage {
         self.host(key, HostedPartition { partition, directory: directory.clone() }, name);
         self.report(Change::Moved(name));
     }
+}
+
+/// Reads from `from` on, which was within the log at the time of `source`. If the log has lost that
+/// offset or its file since, the move must begin again, and has not failed.
+async fn read_unless_changed(
+    partition: &Partition,
+    source: CopySource,
+    from: Offset,
+) -> Result<Bytes, MoveError> {
+    let read = partition.read_to_copy(from).await;
+    if read.as_ref().is_ok_and(|bytes| !bytes.is_empty()) {
+        return Ok(read?);
+    }
+
+    let now = partition.copy_source();
+    let has_changed = now.start > from
+        || now.truncations != source.truncations
+        || now.replacements != source.replacements;
+    if has_changed { Err(MoveError::LogChanged) } else { Ok(read?) }
 }

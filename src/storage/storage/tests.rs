@@ -81,3 +81,39 @@ fn a_stop_is_clean_while_a_new_log_waits_for_space() {
         }
     });
 }
+
+#[test]
+fn a_move_is_completed_whenever_the_start_of_its_log_rises() {
+    for turns in 0..60 {
+        run(&MemoryDisk::default(), 1, async |env| {
+            let node = Node::with_records(&env, &[]).await;
+            let partition = node.hosted().unwrap().partition;
+            let trim_to = |offset| {
+                partition.delete_records(offset).unwrap();
+                partition.on_log_start_checkpointed(Offset(offset));
+            };
+            trim_to(2);
+
+            let to = node.storage.directories[1].clone();
+            env.disk().set_calls_waiting(true);
+            node.storage.move_log(&partition, &to);
+            let moving = node.storage.clone().move_logs(to.clone());
+            let trimming = async {
+                for _ in 0..turns {
+                    tokio::task::yield_now().await;
+                }
+                if partition.unavailable().is_none() {
+                    trim_to(4);
+                }
+                env.clock().sleep(Duration::from_secs(5)).await;
+            };
+            tokio::select! {
+                biased;
+                () = moving => {}
+                () = trimming => {}
+            }
+
+            assert!(Arc::ptr_eq(&node.hosted().unwrap().directory, &to), "after {turns} turns");
+        });
+    }
+}
