@@ -717,10 +717,11 @@ impl Replica {
         }
     }
 
-    /// Deletes what the leader has deleted, as far as it is committed here.
+    /// Deletes what the leader has deleted, as far as it is committed and synced here. A checkpoint
+    /// of a later start would name records that a power cut takes, as if the disk had lost them.
     fn follow_log_start(&mut self) {
         let Role::Follower(follower) = &self.role else { return };
-        let start = follower.leader_log_start.min(self.high_watermark);
+        let start = follower.leader_log_start.min(self.high_watermark).min(self.acked_end());
         self.pending_log_start =
             self.pending_log_start.max(Some(start).filter(|start| *start > follower.log_start));
     }

@@ -458,6 +458,28 @@ fn a_log_start_counts_when_a_checkpoint_has_it() {
 }
 
 #[test]
+fn a_follower_moves_its_start_only_as_far_as_it_has_synced() {
+    let epochs = LeaderEpochs::default();
+    let mut replica = Replica::new(LOCAL, &config(1, 1), Offset(0), Offset(0));
+    let news = registration(OTHER, 1, &[OTHER]);
+    effects(|it| replica.on_registration(&news, all_active, at(0), it));
+    let fetch = replica.begin_fetch(Offset(0), &epochs, at(0)).unwrap();
+
+    append(&mut replica, 10);
+    let records = ReplicaFetchResult::Records {
+        high_watermark: Offset(10),
+        epoch_start: Offset(0),
+        log_start: Offset(10),
+        is_empty: false,
+    };
+    effects(|it| replica.on_fetch_response(&fetch, &records, &epochs, at(0), it));
+    assert_eq!(replica.pending_log_start(), None);
+
+    sync(&mut replica, 10);
+    assert_eq!(replica.pending_log_start(), Some(Offset(10)));
+}
+
+#[test]
 fn a_follower_keeps_no_records_that_the_leader_has_deleted_and_cannot_compare() {
     let mut epochs = LeaderEpochs::default();
     epochs.assign(LeaderEpoch(2), Offset(7));
