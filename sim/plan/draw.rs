@@ -27,6 +27,7 @@ mod faults;
 pub mod interruptions;
 mod lasting;
 mod limits;
+mod machine;
 mod mirror;
 mod no_budget;
 mod options;
@@ -175,6 +176,7 @@ impl Plan {
         let mut plan = base.with_story(&stream).unwrap_or_else(|| base.without_story(&stream));
 
         plan.draw_bounds(&mut stream(210));
+        plan.draw_machine(&mut stream(390));
         if seed % PROXY_EVERY == PROXY_EVERY - 3 {
             let proxied = Plan { has_proxy: true, core: vec![], ..plan.clone() };
             plan = if proxied.suits_proxy() { proxied } else { plan };
@@ -300,6 +302,7 @@ impl Plan {
             bounds: BTreeMap::new(),
             first_values: Default::default(),
             offload_ms: 0,
+            cores: None,
             link: link(configuration),
             device: Default::default(),
             topics: vec![],

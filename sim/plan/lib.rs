@@ -189,6 +189,9 @@ pub struct Plan {
     /// During the faults, work on another thread takes up to this time more.
     #[serde(default)]
     pub offload_ms: u64,
+    /// Of each node. Plans that do not say have five.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cores: Option<usize>,
     pub link: Link,
     /// Of all nodes.
     #[serde(default)]

@@ -67,6 +67,7 @@ pub async fn run_with_gauges(
         .with_first_release((!plan.has_newest_features()).then_some("4.1"))
         .with_first_values(plan.first_values.clone())
         .with_bounds(plan.bounds.clone())
+        .with_cores(plan.cores)
         .with_slow_threads(
             Duration::from_millis(plan.offload_ms),
             Duration::from_millis(plan.lasts_ms),

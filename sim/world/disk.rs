@@ -31,6 +31,7 @@ use crate::trace::{Trace, TraceEvent};
 use crate::triggers::Triggers;
 use crate::triggers::Window;
 
+mod answers;
 pub mod bulk;
 pub mod damage;
 pub mod device;
@@ -525,7 +526,11 @@ impl Disk for SimDisk {
     }
 
     fn space(&self, _dir: &Path) -> io::Result<Space> {
-        let state = self.state_if_alive()?;
+        let mut state = self.state_if_alive()?;
+        if state.answers_rarely() {
+            return Err(ErrorKind::Unsupported.into());
+        }
+
         let (total_bytes, usable_bytes) = state.volume.space();
         Ok(Space { total_bytes, usable_bytes, usable_files: state.volume.usable_files() })
     }

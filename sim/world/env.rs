@@ -26,6 +26,8 @@ use crate::store::SimStore;
 /// How long offloaded work waits for a thread, and its result for the event loop.
 const OFFLOAD: std::ops::Range<Duration> = Duration::from_micros(10)..Duration::from_micros(500);
 
+const CORES_BY_DEFAULT: usize = 5;
+
 /// How often stalled work looks whether it may end.
 const STALL_CHECK: Duration = Duration::from_millis(100);
 
@@ -38,6 +40,7 @@ pub struct SimEnv {
     first_release: Option<&'static str>,
     bounds: Arc<BTreeMap<Bound, usize>>,
     slow_threads: SlowThreads,
+    cores: Option<usize>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -104,11 +107,16 @@ impl SimEnv {
             first_release: None,
             bounds: Arc::default(),
             slow_threads: SlowThreads::default(),
+            cores: None,
         }
     }
 
     pub fn with_bounds(self, bounds: BTreeMap<Bound, usize>) -> SimEnv {
         SimEnv { bounds: Arc::new(bounds), ..self }
+    }
+
+    pub fn with_cores(self, cores: Option<usize>) -> SimEnv {
+        SimEnv { cores, ..self }
     }
 
     pub fn with_slow_threads(self, delay_max: Duration, until: Duration) -> SimEnv {
@@ -190,6 +198,10 @@ impl Env for SimEnv {
 
     fn bound(&self, bound: Bound) -> usize {
         self.bounds.get(&bound).map_or(bound.in_production(), |value| *value.max(&1))
+    }
+
+    fn cores(&self) -> usize {
+        self.cores.unwrap_or(CORES_BY_DEFAULT).max(1)
     }
 
     fn on_branch(&self, branch: Branch) {

@@ -1,7 +1,8 @@
 //! The real world: the operating system, tokio's multi-threaded runtime, and the object stores.
 //!
 //! [`TokioEnv`] is the `Env` of production. The package `ottla` has this crate as
-//! `ottla::env::tokio`. The simulator replaces all of it, so only tests on a real system cover it.
+//! `ottla::env::tokio`. The simulator shares only `bulk` and `transfer`, so only tests on a real
+//! system cover the rest.
 //!
 //! # Invariants
 //!

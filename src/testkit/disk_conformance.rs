@@ -206,7 +206,8 @@ fn one_owner_holds_a_lock<D: Disk>(disk: &D, dir: &Path) {
 }
 
 fn space_and_age_are_known<D: Disk>(disk: &D, dir: &Path) {
-    let space = disk.space(dir).unwrap();
+    // A simulated kernel may refuse some of these calls.
+    let space = (0..20).find_map(|_| disk.space(dir).ok()).unwrap();
     assert!(space.usable_bytes > 0 && space.usable_bytes <= space.total_bytes, "{space:?}");
     assert!(space.usable_files > 0);
     disk.open(&dir.join("log"), Open::New).unwrap();

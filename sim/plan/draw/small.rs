@@ -83,6 +83,7 @@ impl Plan {
         plan.draw_lasting_in_small_world(&mut stream(248, 0));
         plan.draw_questions(&mut stream(250, 0));
         plan.draw_bounds(&mut stream(210, 0));
+        plan.draw_machine(&mut stream(390, 0));
         plan.draw_unnoticed_options(&mut stream(244, 0));
         if let Some(store) = &mut plan.store {
             store.old_disks = None;

@@ -136,6 +136,7 @@ impl Plan {
         plan.draw_disk_health(&mut stream(140, 0));
         faults::add_refused_requests(&mut stream(245, 0), &mut plan);
         plan.draw_bounds(&mut stream(210, 0));
+        plan.draw_machine(&mut stream(390, 0));
         // A model notices each option that shapes a response.
         if focus != Focus::Protocol {
             plan.draw_unnoticed_options(&mut stream(244, 0));

@@ -23,6 +23,10 @@ pub struct Device {
     /// For the time of removals and long reads, each byte counts as so many (`sizes`).
     #[serde(default)]
     pub size_scale: u32,
+    /// The kernel sometimes gives a rare answer (`answers`): also to the question for free space,
+    /// and EDQUOT in place of ENOSPC.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_rare_answers: bool,
 }
 
 /// Until the disk is healed, each sync below `dir` takes `sync_time`.

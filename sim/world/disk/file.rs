@@ -1,5 +1,6 @@
 //! An open file of the simulated disk: how its reads, writes and fsyncs wait and fail.
 
+use std::cell::RefCell;
 use std::io::{self, ErrorKind, IoSlice};
 use std::ops::Range;
 use std::path::PathBuf;
@@ -7,7 +8,9 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use ottla::env::disk::File;
+use ottla::env::tokio::transfer;
 
+use super::answers::{Reads, Writes};
 use super::device::StalledCalls;
 use super::faults::{FailureReason, Fault, eio};
 use super::removals::Call;
@@ -86,14 +89,15 @@ impl SimFile {
         if struck.is_none() && faults.take(Fault::LoseWrite, path).is_some() {
             volume.lose_last_write(ino);
         }
+        let has_quota = written < tried && state.answers_rarely();
+        let full = if has_quota { ErrorKind::QuotaExceeded } else { ErrorKind::StorageFull };
         drop(state);
         self.disk().node.after_removal(&removals);
         if path.extension().is_some_and(|kind| kind == "log") {
             self.disk().node.triggers.fire(Window::Unsynced);
         }
         self.record(TraceEvent::Write { path: self.path(), at, bytes: written as u64 });
-        let error =
-            struck.map(|_| eio()).or((written < len).then(|| ErrorKind::StorageFull.into()));
+        let error = struck.map(|_| eio()).or((written < len).then(|| full.into()));
         error.map_or(Ok(()), |error| Err(self.disk().failed("write", path, error)))
     }
 }
@@ -128,7 +132,14 @@ impl File for SimFile {
             self.disk().state_if_alive()?.unsafe_replacement.get_or_insert_with(|| path.clone());
         }
         self.disk().charge_write(parts.iter().map(|part| part.len()).sum());
-        self.write(at, parts.iter().map(|part| &part[..]).collect::<Vec<_>>().concat().into())
+
+        let mut state = self.disk().state_if_alive()?;
+        let mut writes = Writes { state: &mut state, start: at, bytes: Vec::new() };
+        transfer::write_all(&mut writes, at, parts)?;
+        let bytes = writes.bytes;
+        drop(state);
+
+        self.write(at, bytes.into())
     }
 
     fn try_read_at(&self, at: u64, len_max: u32, into: &mut BytesMut) -> io::Result<Option<u32>> {
@@ -145,7 +156,9 @@ impl File for SimFile {
         if len > 1 && state.prng.happens(SHORT_READ) {
             len = state.prng.between(1..len as u64) as usize;
         }
-        Ok(Some(state.volume.read(self.handle.ino, at, len, into) as u32))
+
+        let reads = Reads { state: RefCell::new(&mut state), ino: self.handle.ino };
+        Ok(transfer::read_cached(&reads, at, len as u32, into))
     }
 
     async fn read_at(&self, at: u64, len_max: u32) -> io::Result<Bytes> {
@@ -159,10 +172,15 @@ impl File for SimFile {
             faults.record_reason(FailureReason::Error);
             return Err(self.disk().failed("read", &self.handle.path, eio()));
         }
+
         let mut read = BytesMut::new();
-        volume.read(self.handle.ino, at, len_max as usize, &mut read);
+        let reads = Reads { state: RefCell::new(&mut state), ino: self.handle.ino };
+        if !transfer::fill_from_cache(&reads, at, len_max, &mut read) {
+            transfer::fill_from_device(&reads, at, len_max, &mut read)?;
+        }
+
         if !read.is_empty()
-            && let Some(mut prng) = faults.take(Fault::FlipRead, &self.handle.path)
+            && let Some(mut prng) = state.faults.take(Fault::FlipRead, &self.handle.path)
         {
             let bit = prng.index(read.len() * 8);
             read[bit / 8] ^= 1 << (bit % 8);

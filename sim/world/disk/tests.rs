@@ -15,6 +15,7 @@ use madsim::runtime::{Handle, Runtime};
 use ottla::env::disk::{Disk, File, Open};
 use ottla_testkit::disk_conformance;
 
+use super::device::Device;
 use super::faults::{FailureReason, Fault};
 use super::file::SimFile;
 use super::power_loss::SurvivingWrites;
@@ -293,6 +294,17 @@ fn it_does_what_every_disk_does() {
         let nothing_new = |_: &SimDisk| reboot(&node, SurvivingWrites::Nothing);
         disk_conformance::check_power_loss(node.boot(2), Path::new("/power"), nothing_new).await;
     });
+}
+
+#[test]
+fn it_does_the_same_with_the_rare_answers_of_a_kernel() {
+    for seed in 0..5 {
+        with_disk(seed, |node| async move {
+            let disk = node.boot(1);
+            disk.set_device(Device { has_rare_answers: true, ..Device::default() });
+            disk_conformance::check(&disk, Path::new("/data")).await;
+        });
+    }
 }
 
 #[test]
