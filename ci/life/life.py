@@ -1,7 +1,7 @@
 """Four real nodes live through ordinary operations in a random order, under checked load.
 
-Nothing is damaged. So a lost record, a failed client, an ERROR line, a false alert or a leftover
-directory fails the run. A seed repeats the steps, but not the timing of the processes.
+Nothing is damaged. So a lost record, a failed client, an ERROR line, a false alert, a leftover
+directory or a move that is given up fails the run. A seed repeats the steps, but not the timing of the processes.
 """
 
 import argparse
@@ -9,6 +9,7 @@ import contextlib
 import random
 import shlex
 import shutil
+import subprocess
 import tempfile
 import traceback
 from pathlib import Path
@@ -30,6 +31,7 @@ from quiet_life import AlertWatch, check_no_error_lines, check_no_leftover_direc
 from steps import EARLIEST, Operator, log_dirs, require
 
 NODES = 4
+MANY_CORES = 64
 
 # The background work of weeks happens within seconds.
 OPTIONS = {
@@ -61,12 +63,30 @@ class TwoDiskCluster(Cluster):
         }
 
 
-def live(home: Path, seed: int, rounds: int, cleanup: contextlib.ExitStack) -> int:
+def imitate_many_cores(cluster: Cluster, home: Path) -> None:
+    """The nodes believe in a large machine, and their threads are paused at random."""
+    library = home / "pauses.so"
+    subprocess.run(["cc", "-shared", "-fPIC", "-O1", "-o", library, Path(__file__).with_name("pauses.c"), "-ldl"], check=True)
+
+    for node in cluster.nodes.values():
+        node.launcher = ("env", f"TOKIO_WORKER_THREADS={MANY_CORES}", f"LD_PRELOAD={library}")
+
+
+def check_no_move_given_up(cluster: Cluster) -> None:
+    """Only the operator may end a move between disks, by moving the replica elsewhere or deleting it."""
+    lines = [line for node in cluster.nodes.values() for line in node.log.read_text(errors="replace").splitlines()]
+    given_up = [line for line in lines if "replica not moved" in line and "it was cancelled" not in line]
+    assert not given_up, "moves between disks were given up:\n" + "\n".join(given_up)
+
+
+def live(home: Path, seed: int, rounds: int, has_many_cores: bool, cleanup: contextlib.ExitStack) -> int:
     """Returns the number of committed records."""
     store = f"file://{home}/store"
     cluster = TwoDiskCluster(home, ["ottla"] * NODES, dynamic=seed % 2 == 0, options=OPTIONS | {"object.store.url": store})
     operator = Operator(cluster, seed)
     cleanup.callback(lambda: [node.kill() for node in operator.running()])
+    if has_many_cores:
+        imitate_many_cores(cluster, home)
     cluster.start()
 
     alerts = AlertWatch(home / "prometheus", [str(http_url(node)) for node in cluster.nodes.values()])
@@ -85,6 +105,7 @@ def live(home: Path, seed: int, rounds: int, cleanup: contextlib.ExitStack) -> i
     alerts.check_no_false_alerts()
     ottla(None, "backup", "verify", "--from", store)
     check_no_error_lines(node.log for node in cluster.nodes.values())
+    check_no_move_given_up(cluster)
 
     return sum(entry.is_committed for entry in sent)
 
@@ -169,6 +190,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="ci/life/run", description=__doc__)
     parser.add_argument("--seed", type=int, default=random.randrange(2**32), help="picks the steps; by default a new one")
     parser.add_argument("--rounds", type=int, default=3, help="each round has every kind of step (default: %(default)s)")
+    parser.add_argument("--many-cores", action="store_true", help=f"give each node {MANY_CORES} threads, and pause them at random")
     arguments = parser.parse_args()
     if arguments.rounds < 1:
         parser.error("--rounds must be at least 1")
@@ -178,13 +200,14 @@ def main() -> None:
     except binaries.Missing as error:
         parser.error(str(error))
 
-    command = shlex.join(["env", *binaries.given_variables(), parser.prog, f"--seed={arguments.seed}", f"--rounds={arguments.rounds}"])
+    options = [f"--seed={arguments.seed}", f"--rounds={arguments.rounds}", *(["--many-cores"] if arguments.many_cores else [])]
+    command = shlex.join(["env", *binaries.given_variables(), parser.prog, *options])
     print(command)
 
     home = Path(tempfile.mkdtemp(prefix="life-"))
     try:
         with contextlib.ExitStack() as cleanup:
-            records = live(home, arguments.seed, arguments.rounds, cleanup)
+            records = live(home, arguments.seed, arguments.rounds, arguments.many_cores, cleanup)
     except Exception as error:
         traceback.print_exc()
         raise SystemExit(f"FAILED. The logs and the data of the nodes are in {home}\nto repeat it: {command}") from error
