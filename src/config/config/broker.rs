@@ -83,12 +83,12 @@ options! {
     http_listener: Option<HttpListener> = "null" in any(), "http.listener", ReadOnly;
     /// Whether the HTTP listener serves the web console.
     console_enable: bool = "true" in any(), "console.enable", ReadOnly;
-    /// Whether the console refuses all changes, whatever its user may do.
+    /// Whether the web console refuses all changes, whatever its user may do.
     console_read_only: bool = "false" in any(), "console.read.only", ReadOnly;
     /// The names and addresses that browsers may use for the console, besides localhost, the advertised hosts and the
     /// node's own address.
     console_hosts: Vec<String> = "" in any(), "console.hosts", ReadOnly;
-    /// The most cores that this node gives to consoles and their searches.
+    /// The most cores that this node gives to the web console and its searches.
     console_threads: i32 = "1" in at_least(1), "console.threads", ReadOnly;
     /// The most series about topics, partitions, groups and clients in /metrics. Further ones are dropped.
     metrics_series_max: i32 = "500000" in at_least(0), "metrics.series.max", ClusterWide;
@@ -115,7 +115,7 @@ options! {
     /// up to twice as long.
     controller_quorum_election_timeout_ms: i32 = "1000" in at_least(1),
         "controller.quorum.election.timeout.ms", ReadOnly;
-    /// The longest pause after an election without a winner.
+    /// The longest pause after an election among the controllers that had no winner.
     controller_quorum_election_backoff_max_ms: i32 = "1000" in at_least(0),
         "controller.quorum.election.backoff.max.ms", ReadOnly;
     /// After this time without a response, a controller looks for a new leader. A leader resigns after this
@@ -139,12 +139,14 @@ options! {
         "broker.heartbeat.interval.ms", ReadOnly;
     /// After this time without a heartbeat, the controller fences a broker.
     broker_session_timeout_ms: i32 = "9000" in at_least(1), "broker.session.timeout.ms", ReadOnly;
-    /// A broker is fenced sooner if neither the controller nor the brokers that replicate with it have heard it for
-    /// this time. By default it is 2/9 of broker.session.timeout.ms, and at least 2000. 0 turns this off.
+    /// A broker is fenced before its session ends if neither the controller nor the brokers that
+    /// replicate with it have heard from it for this time. By default it is 2/9 of
+    /// broker.session.timeout.ms, and at least 2000. 0 turns this off.
     broker_silence_timeout_ms: Option<i64> = "null" in at_least(0),
         "broker.silence.timeout.ms", ReadOnly;
-    /// The replicas of a log directory hand over and leave the ISR when it has been full for this time, or its writes
-    /// and fsyncs have each taken over half of it, or over a second. 0 turns this off.
+    /// How long a log directory may be full or slow before its replicas give up their leaderships
+    /// and leave the ISR. A directory is slow while its writes and fsyncs each take over a second,
+    /// or over half of this time. 0 turns this off.
     log_dir_impaired_ms: i64 = "2000" in at_least(0), "log.dir.impaired.ms", ReadOnly;
 
     /// Whether partitions return to their preferred leaders automatically.
@@ -189,7 +191,8 @@ options! {
         "max.decompressed.message.bytes", ClusterWide;
     /// The largest response to a fetch, in bytes. The first batch may be larger.
     fetch_max_bytes: i32 = "57671680" in at_least(1024), "fetch.max.bytes", ReadOnly;
-    /// How many incremental fetch sessions of consumers are kept. Followers have their own, unless this is 0.
+    /// How many incremental fetch sessions of consumers are kept. The sessions of followers do not
+    /// count. With 0 neither consumers nor followers get a session.
     max_incremental_fetch_session_cache_slots: i32 = "1000" in at_least(0),
         "max.incremental.fetch.session.cache.slots", ReadOnly;
     /// The most partitions in one response to DescribeTopicPartitions.
@@ -199,9 +202,10 @@ options! {
     /// The largest request, in bytes. A larger one closes its connection.
     socket_request_max_bytes: i32 = "104857600" in at_least(1),
         "socket.request.max.bytes", ReadOnly;
-    /// The most bytes of requests in memory. If there are more, connections are not read until others have
-    /// their responses. Fetches have as much again. Other brokers and the controller's
-    /// listeners each have a budget of the same size. -1 means no limit.
+    /// The most bytes of requests in memory. At the limit, the broker reads no further requests
+    /// until it has answered earlier ones. Fetch requests have a separate budget of the same size.
+    /// Other brokers and the controller's listeners each have a budget of the same size. -1 means
+    /// no limit.
     queued_max_request_bytes: i64 = "268435456" instead of "-1" in at_least(-1),
         "queued.max.request.bytes", ReadOnly;
     /// The most connections at the same time. Other nodes of the cluster may exceed it.
@@ -217,13 +221,17 @@ options! {
     /// With the prefix listener.name.NAME. it is a further limit for that listener alone.
     max_connection_creation_rate: i32 = "2147483647" in at_least(0),
         "max.connection.creation.rate", ClusterWide;
-    /// A client may use its quota of this many samples, less one, at once.
+    /// Sets the burst that a client's quota allows. A client may at once use its quota for
+    /// (quota.window.num - 1) times quota.window.size.seconds.
     quota_window_num: i32 = "11" in at_least(1), "quota.window.num", ReadOnly;
-    /// The length of a sample, and the longest pause for request time or for a new connection.
+    /// The length of each of the quota.window.num samples over which a quota is measured. It is
+    /// also the longest pause for exceeding a quota of request time or of new connections.
     quota_window_size_seconds: i32 = "1" in at_least(1), "quota.window.size.seconds", ReadOnly;
-    /// A client may use its controller_mutation_rate of this many samples at once.
+    /// Sets the burst that the quota controller_mutation_rate allows. A client may at once use its
+    /// quota for controller.quota.window.num times controller.quota.window.size.seconds.
     controller_quota_window_num: i32 = "11" in at_least(1), "controller.quota.window.num", ReadOnly;
-    /// The length of a sample of controller_mutation_rate.
+    /// The length of each of the controller.quota.window.num samples over which the quota
+    /// controller_mutation_rate is measured.
     controller_quota_window_size_seconds: i32 = "1" in at_least(1),
         "controller.quota.window.size.seconds", ReadOnly;
     /// The most bytes of metrics that a client may push at once, with and without compression.
@@ -236,18 +244,20 @@ options! {
         "log.segment.bytes", ClusterWide;
     /// After this time the next record begins a new segment, even if the old one is not full.
     log_roll_ms: Option<i64> = "null" in at_least(1), "log.roll.ms", ClusterWide;
-    /// log.roll.ms in hours, when that is not set.
+    /// After this many hours the next record begins a new segment, if log.roll.ms is not set.
     log_roll_hours: i32 = "168" in at_least(1), "log.roll.hours", ReadOnly;
     /// A random time up to this is subtracted from log.roll.ms, so that logs do not roll at the same time.
     log_roll_jitter_ms: Option<i64> = "null" in at_least(0), "log.roll.jitter.ms", ClusterWide;
-    /// log.roll.jitter.ms in hours, when that is not set.
+    /// A random time of up to this many hours is subtracted from the age at which a segment rolls,
+    /// if log.roll.jitter.ms is not set.
     log_roll_jitter_hours: i32 = "0" in at_least(0), "log.roll.jitter.hours", ReadOnly;
     /// How long records are kept; -1 means for ever.
     log_retention_ms: Option<i64> = "null" in FOR_EVER_OR, "log.retention.ms", ClusterWide;
-    /// log.retention.ms in minutes, when that is not set.
+    /// How many minutes records are kept, if log.retention.ms is not set.
     log_retention_minutes: Option<i32> = "null" in FOR_EVER_OR,
         "log.retention.minutes", ReadOnly;
-    /// log.retention.ms in hours, when neither that nor the minutes are set.
+    /// How many hours records are kept, if neither log.retention.ms nor log.retention.minutes is
+    /// set.
     log_retention_hours: i32 = "168" in FOR_EVER_OR, "log.retention.hours", ReadOnly;
     /// How many bytes of a partition are kept; -1 means no limit.
     log_retention_bytes: i64 = "-1" in any(), "log.retention.bytes", ClusterWide;
@@ -259,15 +269,16 @@ options! {
     log_cleanup_policy: CleanupPolicy = "delete" in any(), "log.cleanup.policy", ClusterWide;
     /// Whether compacted topics are compacted.
     log_cleaner_enable: bool = "true" in any(), "log.cleaner.enable", ReadOnly;
-    /// The pause when no log is dirty enough to be compacted.
+    /// How long the log cleaner pauses when no log is dirty enough to be compacted.
     log_cleaner_backoff_ms: i64 = "15000" in at_least(0), "log.cleaner.backoff.ms", ClusterWide;
-    /// How many logs are compacted at once. They share the memory for keys and the bytes per second.
+    /// How many logs are compacted at once. They share log.cleaner.dedupe.buffer.size and
+    /// log.cleaner.io.max.bytes.per.second.
     log_cleaner_threads: i32 = "1" in at_least(1), "log.cleaner.threads", ClusterWide;
     /// Memory for the keys of the logs that are being compacted, 24 bytes each.
     log_cleaner_dedupe_buffer_size: i64 = "134217728" in at_least((1 << 20) + 1),
         "log.cleaner.dedupe.buffer.size", ClusterWide;
-    /// The part of that memory that may be filled. With a higher value more keys fit, and lookups are
-    /// slower.
+    /// The part of log.cleaner.dedupe.buffer.size that compaction may fill with keys. With a higher
+    /// value more keys fit, and lookups are slower.
     log_cleaner_io_buffer_load_factor: f64 = "0.9" in any(),
         "log.cleaner.io.buffer.load.factor", ClusterWide;
     /// Bytes that are read at a time when a log is compacted.
@@ -293,10 +304,10 @@ options! {
     /// How long the files of deleted records remain on disk.
     log_segment_delete_delay_ms: i64 = "60000" in at_least(0),
         "log.segment.delete.delay.ms", ClusterWide;
-    /// Bytes between two entries of an index.
+    /// How many bytes of records lie between two entries of a segment's offset index.
     log_index_interval_bytes: i32 = "4096" in at_least(0),
         "log.index.interval.bytes", ClusterWide;
-    /// The largest index, in bytes. A full one begins a new segment.
+    /// The largest index of a segment, in bytes. When an index is full, a new segment begins.
     log_index_size_max_bytes: i32 = "10485760" in at_least(4),
         "log.index.size.max.bytes", ClusterWide;
     /// The number of records between two fsyncs. With 1, records are acknowledged after their fsync. With a
@@ -306,10 +317,12 @@ options! {
     /// The longest time until the fsync of a record, if log.flush.interval.messages is above 1.
     log_flush_interval_ms: Option<i64> = "null" in at_least(0),
         "log.flush.interval.ms", ClusterWide;
-    /// log.flush.interval.ms, when that is not set.
+    /// The longest time until the fsync of a record, if log.flush.interval.ms is not set and
+    /// log.flush.interval.messages is above 1.
     log_flush_scheduler_interval_ms: i64 = "9223372036854775807" in at_least(0),
         "log.flush.scheduler.interval.ms", ReadOnly;
-    /// How often the recovery points are written.
+    /// How often the broker writes down the offset of each log at which a recovery after a crash
+    /// begins.
     log_flush_offset_checkpoint_interval_ms: i32 = "60000" in at_least(0),
         "log.flush.offset.checkpoint.interval.ms", ReadOnly;
     /// Whether a timestamp is the creation time of a record, or the time of its append.
@@ -346,12 +359,12 @@ options! {
         "replica.fetch.response.max.bytes", ReadOnly;
     /// How many connections copy the partitions of each leader side by side. At most 256 are used. Unless it is set, a node has one for each four cores, up to eight.
     num_replica_fetchers: i32 = "1" in at_least(1), "num.replica.fetchers", ClusterWide;
-    /// The pause of a follower after an error.
+    /// How long a follower waits before it fetches again after an error.
     replica_fetch_backoff_ms: i32 = "1000" in at_least(0), "replica.fetch.backoff.ms", ReadOnly;
     /// How long a follower waits for a response, in addition to replica.fetch.wait.max.ms.
     replica_socket_timeout_ms: i32 = "30000" in at_least(1),
         "replica.socket.timeout.ms", ReadOnly;
-    /// How often high watermarks are written.
+    /// How often the high watermarks of the partitions are written to the disk.
     replica_high_watermark_checkpoint_interval_ms: i64 = "5000" in at_least(1),
         "replica.high.watermark.checkpoint.interval.ms", ReadOnly;
     /// Threads that recover the logs of one data directory at start-up.
@@ -435,7 +448,7 @@ options! {
     /// The most members of one share group.
     group_share_max_size: i32 = "200" in between(1, 1000),
         "group.share.max.size", ReadOnly;
-    /// How often a share group delivers a record before it gives up.
+    /// How many times a share group delivers a record before it gives the record up.
     group_share_delivery_count_limit: i32 = "5" in between(2, 10),
         "group.share.delivery.count.limit", ReadOnly;
     /// The highest share.delivery.count.limit that a group may have.
@@ -444,7 +457,7 @@ options! {
     /// The lowest share.delivery.count.limit that a group may have.
     group_share_min_delivery_count_limit: i32 = "2" in between(2, 5),
         "group.share.min.delivery.count.limit", ReadOnly;
-    /// How far a share group reads ahead of the first unfinished record of a partition.
+    /// How many records a share group may read ahead of the first unfinished record of a partition.
     group_share_partition_max_record_locks: i32 = "2000" in between(100, 10_000),
         "group.share.partition.max.record.locks", ReadOnly;
     /// The highest share.partition.max.record.locks that a group may have.
@@ -474,7 +487,8 @@ options! {
     /// The bytes that a share coordinator reads at a time when it takes over.
     share_coordinator_load_buffer_size: i32 = "5242880" in at_least(1),
         "share.coordinator.load.buffer.size", ReadOnly;
-    /// After so many updates the state of a share partition is written whole.
+    /// After this many updates, a share coordinator writes the whole state of a share group's
+    /// partition again.
     share_coordinator_snapshot_update_records_per_snapshot: i32 = "500" in between(0, 500),
         "share.coordinator.snapshot.update.records.per.snapshot", ReadOnly;
     /// The compression of the topic for share groups: 0 none, 1 gzip, 2 snappy, 3 lz4, 4 zstd.
@@ -532,18 +546,19 @@ options! {
     /// How long an empty streams group waits for more members after the first one.
     group_streams_initial_rebalance_delay_ms: i32 = "3000" in at_least(0),
         "group.streams.initial.rebalance.delay.ms", ReadOnly;
-    /// How many other processes keep a copy of the state of each task.
+    /// How many other processes of a streams group keep a copy of the state of each task.
     group_streams_num_standby_replicas: i32 = "0" in at_least(0),
         "group.streams.num.standby.replicas", ReadOnly;
     /// The highest streams.num.standby.replicas that a group may have.
     group_streams_max_standby_replicas: i32 = "2" in at_least(0),
         "group.streams.max.standby.replicas", ReadOnly;
-    /// Members that lack one of these client tags get a status. Tags do not move tasks.
+    /// The client tags that each member of a streams group should have. A member that lacks one is
+    /// told so in the response to its heartbeat. The tags do not change the assignment of tasks.
     group_streams_rack_aware_assignment_tags: Vec<String> = "" in any(),
         "group.streams.rack.aware.assignment.tags", ReadOnly;
     /// The most bytes of metadata that a member may commit with an offset.
     offset_metadata_max_bytes: i32 = "4096" in any(), "offset.metadata.max.bytes", ReadOnly;
-    /// How long a commit may wait for the in-sync replicas.
+    /// How long an offset commit may wait for the in-sync replicas.
     offsets_commit_timeout_ms: i32 = "5000" in at_least(1), "offsets.commit.timeout.ms", ReadOnly;
     /// The most memory for the groups that a node coordinates, and as much again for its transactional ids. New
     /// ones are refused above three quarters of it, and the log warns at half. Kafka has no such option.
@@ -552,10 +567,10 @@ options! {
     /// Bytes that are read at a time when groups are loaded.
     offsets_load_buffer_size: i32 = "5242880" in at_least(1),
         "offsets.load.buffer.size", ReadOnly;
-    /// How often expired offsets are looked for.
+    /// How often the broker looks for committed offsets that have expired.
     offsets_retention_check_interval_ms: i64 = "600000" in at_least(1),
         "offsets.retention.check.interval.ms", ReadOnly;
-    /// How long unused offsets are kept.
+    /// How long the committed offsets of a group are kept when they are no longer used.
     offsets_retention_minutes: i32 = "10080" in at_least(1), "offsets.retention.minutes", ReadOnly;
     /// The compression of groups and offsets: 0 none, 1 gzip, 2 snappy, 3 lz4, 4 zstd.
     offsets_topic_compression_codec: i32 = "0" in between(0, 4),
@@ -571,7 +586,8 @@ options! {
     offsets_topic_segment_bytes: i32 = "104857600" in at_least(1),
         "offsets.topic.segment.bytes", ReadOnly;
 
-    /// How long a request for the next transaction waits for the end of the last one.
+    /// How long a producer's request for its next transaction waits for its previous transaction to
+    /// end.
     add_partitions_to_txn_retry_backoff_max_ms: i32 = "100" in at_least(0),
         "add.partitions.to.txn.retry.backoff.max.ms", ReadOnly;
     /// How often transactions that take too long are looked for.
@@ -607,51 +623,57 @@ options! {
     transactional_id_expiration_ms: i32 = "604800000" in at_least(1),
         "transactional.id.expiration.ms", ReadOnly;
 
-    /// The store for tiers and backups, the same on all brokers: s3://BUCKET/PREFIX, az://CONTAINER/PREFIX,
-    /// gs://BUCKET/PREFIX or file:///PATH.
+    /// The object store for tiered topics and the backup, the same on all brokers:
+    /// s3://BUCKET/PREFIX, az://CONTAINER/PREFIX, gs://BUCKET/PREFIX or file:///PATH.
     object_store_url: Option<StoreUrl> = "null" in any(),
         "object.store.url", ReadOnly;
-    /// The address of the server, such as https://minio:9000. Default: that of the cloud.
+    /// The address of the object store's server, such as https://minio:9000. Default: the address
+    /// of the cloud that object.store.url names.
     object_store_endpoint: Option<StoreEndpoint> = "null" in any(),
         "object.store.endpoint", ReadOnly;
     /// The region of an S3 bucket.
     object_store_region: String = "us-east-1" in any(),
         "object.store.region", ReadOnly;
-    /// Where the keys come from. options: the next two. environment: AWS_ACCESS_KEY_ID and the like.
-    /// role: that of the pod, task or instance, from the cloud's services.
+    /// Where the credentials for the object store come from. options: object.store.access.key.id
+    /// and object.store.secret.access.key. environment: the cloud's variables, such as
+    /// AWS_ACCESS_KEY_ID. role: the role of the pod, task or instance, from the cloud's metadata
+    /// service.
     object_store_credentials: CredentialSource = "options" in any(),
         "object.store.credentials", ReadOnly;
-    /// The id of the key for S3, or the storage account of Azure.
+    /// The access key id for an object store on S3, or the name of the storage account on Azure.
     object_store_access_key_id: Option<String> = "null" in any(),
         "object.store.access.key.id", ReadOnly;
-    /// Its secret. For Google: the JSON key of a service account, or the path of its file.
+    /// The secret access key for S3, or the access key of an Azure storage account. For Google it
+    /// is the JSON key of a service account, or the path of a file with that key.
     object_store_secret_access_key: Option<SecretKey> = "null" in any(),
         "object.store.secret.access.key", ReadOnly;
-    /// How long one call to the store may take. Most have at most 9 MiB. On a slow link large ones take
-    /// turns, and get more time.
+    /// How long one request to the object store may take. Most requests carry at most 9 MiB. On a
+    /// slow link, large requests take turns and get more time.
     object_store_request_timeout_ms: i32 = "30000" in at_least(1),
         "object.store.request.timeout.ms", ReadOnly;
-    /// The memory for records and indexes that were read from the store.
+    /// The memory that caches records and indexes that were read from the object store.
     object_store_cache_bytes: i64 = "134217728" in at_least(1 << 20),
         "object.store.cache.bytes", ReadOnly;
-    /// How often objects are deleted that nothing needs any more.
+    /// How often a broker checks its objects in the object store, and deletes those that are no
+    /// longer needed.
     object_store_sweep_interval_ms: i64 = "900000" in at_least(100),
         "object.store.sweep.interval.ms", ReadOnly;
-    /// The cluster sets this when it first uses a store, and then accepts no other. Remove it to begin with an
-    /// empty one.
+    /// The id of the cluster's object store. The cluster sets it when it first uses a store, and
+    /// then refuses any other store. Remove it to begin with an empty store.
     object_store_id: Option<String> = "null" in any(),
         "object.store.id", ClusterWide;
-    /// Whether the whole cluster is backed up to the store. Set it on all brokers.
+    /// Whether the whole cluster is backed up to the object store of object.store.url. Set it on
+    /// all brokers.
     backup_enable: bool = "false" in any(),
         "backup.enable", ReadOnly;
-    /// The time between two restore points.
+    /// The time between two restore points of the backup.
     backup_interval_ms: i64 = "10000" in between(100, 86_400_000),
         "backup.interval.ms", ReadOnly;
     /// How long restore points are kept.
     backup_retention_ms: i64 = "604800000" in at_least(1000),
         "backup.retention.ms", ReadOnly;
-    /// The longest time for which a restore point delays acknowledgements. It needs about two round trips
-    /// between brokers.
+    /// The longest time for which the backup delays acknowledgements while it makes a restore
+    /// point. A point needs about two round trips between brokers.
     backup_hold_max_ms: i32 = "250" in between(10, 10_000),
         "backup.hold.max.ms", ReadOnly;
     /// Whether retention.ms is ignored in all topics. Set for all brokers at run time, it also keeps the
@@ -664,28 +686,32 @@ options! {
     /// How long the records of a tiered topic stay on the disk; -2 means as retention.ms.
     log_local_retention_ms: i64 = "-2" in at_least(-2),
         "log.local.retention.ms", ClusterWide;
-    /// A closed segment is uploaded when so many bytes follow it; -1 means as local.retention.bytes.
+    /// A closed segment of a tiered topic is uploaded when this many bytes follow it; -1 means as
+    /// local.retention.bytes.
     log_remote_copy_lag_bytes: i64 = "-1" in at_least(-1),
         "log.remote.copy.lag.bytes", ClusterWide;
-    /// A closed segment is uploaded when it has this age; -1 means as local.retention.ms.
+    /// A closed segment of a tiered topic is uploaded when it has this age; -1 means as
+    /// local.retention.ms.
     log_remote_copy_lag_ms: i64 = "0" in at_least(-1),
         "log.remote.copy.lag.ms", ClusterWide;
-    /// With true, a node without object.store.url does not start. That option alone turns tiers on.
+    /// With true, a node without object.store.url does not start. Tiered storage needs only
+    /// object.store.url, and not this option.
     remote_log_storage_system_enable: bool = "false" in any(),
         "remote.log.storage.system.enable", ReadOnly;
-    /// How often the age of the records in the store is checked.
+    /// How often the age of the records in the object store is checked.
     remote_log_manager_task_interval_ms: i64 = "30000" in at_least(1),
         "remote.log.manager.task.interval.ms", ReadOnly;
-    /// How fast a broker uploads segments.
+    /// The most bytes in a second that a broker uploads to the object store.
     remote_log_manager_copy_max_bytes_per_second: i64 = "9223372036854775807" in at_least(1),
         "remote.log.manager.copy.max.bytes.per.second", ClusterWide;
-    /// How fast a broker serves records from the store.
+    /// The most bytes in a second that a broker serves from the object store.
     remote_log_manager_fetch_max_bytes_per_second: i64 = "9223372036854775807" in at_least(1),
         "remote.log.manager.fetch.max.bytes.per.second", ClusterWide;
-    /// How long a fetch without other records waits for the store, if its own wait is shorter.
+    /// How long a fetch that has no other records to return waits for the object store, if the
+    /// client asked for a shorter wait.
     remote_fetch_max_wait_ms: i32 = "500" in at_least(1),
         "remote.fetch.max.wait.ms", ClusterWide;
-    /// How long a search by time waits for the store, if its request has no timeout.
+    /// How long a search by time waits for the object store, if its request has no timeout.
     remote_list_offsets_request_timeout_ms: i64 = "30000" in at_least(1),
         "remote.list.offsets.request.timeout.ms", ClusterWide;
 

@@ -19,11 +19,11 @@ const fn own(name: &'static str, kind: Kind, default: &'static str) -> Opt {
 
 pub const GROUP_OPTIONS: &[Opt] = &[
     option("consumer.assignment.interval.ms", "1000", "group.consumer.assignment.interval.ms")
-        .doc("The shortest time between two assignments of a group that changes."),
+        .doc("The shortest time between two assignments of a consumer group that changes."),
     option("consumer.heartbeat.interval.ms", "5000", "group.consumer.heartbeat.interval.ms")
-        .doc("How often members of a consumer group show that they are alive."),
+        .doc("How often a member of a consumer group sends a heartbeat."),
     option("consumer.session.timeout.ms", "45000", "group.consumer.session.timeout.ms")
-        .doc("When a member of a consumer group that is silent is given up."),
+        .doc("After this time without a heartbeat, a member is removed from its consumer group."),
     option("share.assignment.interval.ms", "1000", "group.share.assignment.interval.ms")
         .doc("The shortest time between two assignments of a share group that changes."),
     option("share.heartbeat.interval.ms", "5000", "group.share.heartbeat.interval.ms")
@@ -37,22 +37,22 @@ pub const GROUP_OPTIONS: &[Opt] = &[
         .words(&["read_committed", "read_uncommitted"])
         .doc("Whether a share group gets the records of open and aborted transactions."),
     option("share.delivery.count.limit", "5", "group.share.delivery.count.limit")
-        .doc("How often a record is delivered before the group gives up."),
+        .doc("How many times a share group delivers a record before it gives the record up."),
     option("share.partition.max.record.locks", "2000", "group.share.partition.max.record.locks")
-        .doc("How far the group reads ahead of the first unfinished record of a partition."),
+        .doc("How many records a share group may read ahead of the first unfinished record of a partition."),
     option("share.record.lock.duration.ms", "30000", "group.share.record.lock.duration.ms")
-        .doc("How long a member holds a record before it is delivered again."),
+        .doc("How long a member of a share group holds a record before it is delivered again."),
     own("share.renew.acknowledge.enable", Kind::Boolean, "true")
-        .doc("Whether members may renew their locks."),
+        .doc("Whether the members of a share group may renew their locks on records."),
     own("share.retry.backoff.ms", Kind::Int, "0")
         .range(at_least(0))
-        .doc("How long a record waits after its first failure. It doubles with each further one."),
+        .doc("How long a share group waits before it delivers a record again after its first failure. The delay doubles with each further failure, up to share.retry.backoff.max.ms."),
     own("share.retry.backoff.max.ms", Kind::Int, "900000")
         .range(at_least(0))
-        .doc("The delay before a retry doubles up to this."),
+        .doc("The longest delay before a share group delivers a failed record again. The delay begins at share.retry.backoff.ms, and doubles with each failure."),
     own("errors.deadletterqueue.topic.name", Kind::String, "")
         .verify(check_dead_letter_topic)
-        .doc("The topic for records that were rejected or have reached the delivery limit."),
+        .doc("The dead-letter topic of a share group, for records that were rejected or have reached the delivery limit."),
     own("errors.deadletterqueue.copy.record.enable", Kind::Boolean, "false")
         .doc("Whether a dead letter has the key, the value and the headers of its record."),
     option("streams.assignment.interval.ms", "1000", "group.streams.assignment.interval.ms")
@@ -68,16 +68,16 @@ pub const GROUP_OPTIONS: &[Opt] = &[
     )
     .doc("How long an empty streams group waits for more members after the first one."),
     option("streams.num.standby.replicas", "0", "group.streams.num.standby.replicas")
-        .doc("How many other processes keep a copy of the state of each task."),
+        .doc("How many other processes of a streams group keep a copy of the state of each task."),
     Opt::new("streams.rack.aware.assignment.tags", Kind::List, "")
         .dynamic(Dynamic::ClusterWide)
         .broker_name("group.streams.rack.aware.assignment.tags")
-        .doc("Members that lack one of these client tags get a status. Tags do not move tasks."),
+        .doc("The client tags that each member of a streams group should have. A member that lacks one is told so in the response to its heartbeat. The tags do not change the assignment of tasks."),
     Opt::new("streams.assignor.name", Kind::String, "sticky")
         .words(&["sticky"])
         .dynamic(Dynamic::ClusterWide)
         .broker_name("group.streams.assignors")
-        .doc("The assignor of a streams group. There is one."),
+        .doc("The assignor of a streams group. The only one is sticky."),
 ];
 
 type Bounds = fn(&BrokerConfig) -> RangeInclusive<i32>;

@@ -10,11 +10,11 @@ options! {
     pub struct ReplicationQuotas in QUOTA_OPTIONS;
 
     /// The most bytes in a second that this broker takes from leaders, for the replicas in
-    /// follower.replication.throttled.replicas. Those that are in sync do not wait.
+    /// follower.replication.throttled.replicas. Replicas that are in sync are not throttled.
     follower_replication_throttled_rate: Option<i64> = "null" in at_least(0),
         "follower.replication.throttled.rate", ClusterWide;
     /// The most bytes in a second that this broker gives to followers, for the replicas in
-    /// leader.replication.throttled.replicas. Those that are in sync do not wait.
+    /// leader.replication.throttled.replicas. Replicas that are in sync are not throttled.
     leader_replication_throttled_rate: Option<i64> = "null" in at_least(0),
         "leader.replication.throttled.rate", ClusterWide;
     /// The most bytes in a second that this broker copies from one of its data directories to another.

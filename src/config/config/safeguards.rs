@@ -12,10 +12,11 @@ options! {
     /// leader. One of them may have an old copy of its disk. 0 turns this off.
     controller_quorum_restart_wait_ms: i64 = "45000" in at_least(0),
         "controller.quorum.restart.wait.ms", ReadOnly;
-    /// The time from the start of one check of all segments for corrupt batches to that of the next. A check goes
-    /// on at most ten minutes after a restart. 0 turns them off.
+    /// How often the scrubber begins to check all segments for corrupt batches. An interrupted
+    /// check resumes within ten minutes of a restart. 0 turns the scrubber off.
     log_scrub_interval_ms: i64 = "604800000" in at_least(0), "log.scrub.interval.ms", ReadOnly;
-    /// The most bytes in a second that these checks read in each log directory.
+    /// The most bytes in a second that the scrubber reads in each log directory, while it checks
+    /// segments for corrupt batches.
     log_scrub_io_max_bytes_per_second: i64 = "4194304" in at_least(1),
         "log.scrub.io.max.bytes.per.second", ReadOnly;
 }

@@ -43,7 +43,7 @@ pub(super) const OF_BROKERS: [Opt; 3] = [
         .doc("Where this node serves the REST API of the schema registry: HOST:PORT, https://HOST:PORT, or off."),
     Opt::new(REPLICATION_FACTOR, Kind::Int, "3")
         .range(between(1, i16::MAX as i64))
-        .doc("The replicas of `_schemas`, when the first schema is registered. A single node takes 1, unless this is set."),
+        .doc("The replication factor of the schema registry's topic `_schemas`, which is created with the first schema. A single node takes 1, unless this is set."),
     Opt::new(EXTERNAL_URL, Kind::Password, "null")
         .verify(check_url)
         .doc("Another schema registry, from which the console and validation take their schemas: https://USER:PASSWORD@HOST:PORT."),
@@ -57,24 +57,26 @@ pub const OF_TOPICS: &[Opt] = &[
     VALUE_STRATEGY,
     MODE,
     of_topic(OWNER, Kind::String, "null")
-        .doc("Only on `_schemas`: while it has any value, the topic belongs to the built-in registry. A new value makes new ids skip ahead."),
+        .doc("Only on `_schemas`: while it has any value, the topic belongs to the built-in registry. When the value changes, new schema ids skip ahead."),
 ];
 
 const KEY_VALIDATION: Opt = of_topic("confluent.key.schema.validation", Kind::Boolean, "false")
-    .doc("Whether each key must name a schema of its subject.");
+    .doc(
+        "Whether each record's key must name a schema that is registered under the key's subject.",
+    );
 const VALUE_VALIDATION: Opt = of_topic("confluent.value.schema.validation", Kind::Boolean, "false")
-    .doc("Whether each value must name a schema of its subject.");
+    .doc("Whether each record's value must name a schema that is registered under the value's subject.");
 const KEY_STRATEGY: Opt =
     of_topic("confluent.key.subject.name.strategy", Kind::String, STRATEGIES[0])
         .words(STRATEGIES)
-        .doc("The subject of a key: TOPIC-key, the name of its record, or TOPIC-NAME.");
+        .doc("The subject that schema validation expects for keys: TOPIC-key, the name of the schema's record type, or the topic and that name.");
 const VALUE_STRATEGY: Opt =
     of_topic("confluent.value.subject.name.strategy", Kind::String, STRATEGIES[0])
         .words(STRATEGIES)
-        .doc("The subject of a value: TOPIC-value, the name of its record, or TOPIC-NAME.");
+        .doc("The subject that schema validation expects for values: TOPIC-value, the name of the schema's record type, or the topic and that name.");
 const MODE: Opt = of_topic("schema.validation.mode", Kind::String, "id")
     .words(&["id", "payload", "report"])
-    .doc("What validation checks. id: the schema's id. payload: also that the bytes fit the schema. report: the same, and invalid records are only counted.");
+    .doc("What schema validation checks. id: the schema id in each record. payload: also that the bytes fit the schema. report: as payload, but invalid records are admitted and counted.");
 
 const fn of_topic(name: &'static str, kind: Kind, default: &'static str) -> Opt {
     Opt::new(name, kind, default).dynamic(Dynamic::Topic)

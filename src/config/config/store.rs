@@ -19,22 +19,22 @@ const NO_KEY_ID: &str = "it is no id of a key";
 
 pub(super) const QUARANTINE_MS: Opt = Opt::new("object.store.quarantine.ms", Kind::Long, "259200000")
     .range(at_least(1000))
-    .doc("How long a broker watches objects that nothing names, and of whose deletion there is no record, before it deletes them.");
+    .doc("How long a broker waits before it deletes an unused object from the object store, if no retention or deletion explains why the object is unused.");
 pub(super) const CHECK_BYTES: Opt = Opt::new("object.store.check.bytes", Kind::Long, "67108864")
     .range(at_least(0))
-    .doc("About how many bytes of segments a broker reads back in each sweep, to find corrupt ones. One broker reads as many of packs.");
+    .doc("About how many bytes of uploaded segments a broker reads back in each object.store.sweep.interval.ms, to find corrupt ones. One broker also reads as many bytes of the backup's newest records.");
 pub(super) const MERGE_SEGMENTS: Opt = Opt::new("object.store.merge.segments", Kind::Int, "16")
     .range(Range::IntOr { min: 2, max: 256, or: 0 })
-    .doc("So many small segments in a row are merged into one in the store. With 0 none are.");
+    .doc("How many consecutive small segments in the object store are merged into one. 0 turns merging off.");
 pub(super) const PAGE_SEGMENTS: Opt = Opt::new("object.store.page.segments", Kind::Int, "64")
     .range(Range::IntOr { min: 1, max: 4096, or: 0 })
-    .doc("So many segments that only restore points need move from a manifest into a page of their own. With 0 all return to it.");
+    .doc("A manifest lists a partition's segments in the object store. Entries that only restore points need move out of it into separate objects, called pages, with this many entries each. With 0 all entries return to the manifest.");
 pub(super) const THIN_AFTER_MS: Opt = Opt::new("backup.thin.after.ms", Kind::Long, "-1")
     .range(Range::IntOr { min: 1000, max: i64::MAX, or: -1 })
-    .doc("Restore points of this age are thinned out, if all running brokers have the option. With -1 all stay.");
+    .doc("Of the restore points above this age, only one for each backup.thin.interval.ms is kept, if all running brokers have this option. With -1 all points are kept.");
 pub(super) const THIN_INTERVAL_MS: Opt = Opt::new("backup.thin.interval.ms", Kind::Long, "3600000")
     .range(at_least(1000))
-    .doc("Where restore points are thinned out, the first one of each such interval stays.");
+    .doc("Of the restore points older than backup.thin.after.ms, the first one in each interval of this length is kept.");
 #[doc(hidden)]
 pub const EXCLUDED_TOPICS: Opt = Opt::new("backup.exclude.topics", Kind::String, "null")
     .verify(check_patterns)
@@ -43,20 +43,20 @@ pub const EXCLUDED_TOPICS: Opt = Opt::new("backup.exclude.topics", Kind::String,
 #[doc(hidden)]
 pub const COMPARE_RECORDS: Opt = Opt::new("object.store.compare.records", Kind::Boolean, "false")
     .dynamic(Dynamic::ClusterWide)
-    .doc("A cluster sets this when its old disks were accepted. Each new leader then compares records with the store, and not only epochs.");
+    .doc("Whether each new leader compares its records with those in the object store, and not only their leader epochs. The cluster sets this after `ottla backup repair --accept-older-cluster`.");
 #[doc(hidden)]
 pub const RESTORE_ID: Opt = Opt::new("restore.id", Kind::String, "null")
     .dynamic(Dynamic::ClusterWide)
-    .doc("A restore sets this. A node that was restored from another point, or with other flags, does not start.");
+    .doc("Identifies the restore that created this cluster; `ottla restore` sets it. A node that was restored from another point, or with other flags, does not start.");
 #[doc(hidden)]
 pub const RESTORE_PRODUCER_ID_MIN: Opt = Opt::new("restore.producer.id.min", Kind::Long, "0")
     .range(at_least(0))
     .dynamic(Dynamic::ClusterWide)
-    .doc("A restore sets this. Transactional producers with lower ids are those of the old cluster, and are fenced.");
+    .doc("The lowest producer id of a restored cluster; `ottla restore` sets it. Transactional producers with lower ids belong to the old cluster, and are fenced.");
 #[doc(hidden)]
 pub const RESTORE_SOURCES: Opt = Opt::new("restore.source.urls", Kind::String, "null")
     .dynamic(Dynamic::ClusterWide)
-    .doc("A restore sets this to the stores that the cluster still needs. The cluster removes it when all is copied.");
+    .doc("The old object stores from which a restored cluster still copies records. `ottla restore` sets this, and the cluster removes it when all records are copied.");
 pub(super) const SOURCE_ENDPOINT: Opt = Opt::new("restore.source.endpoint", Kind::String, "null")
     .verify(StoreEndpoint::check_text)
     .doc("In place of object.store.endpoint, for the store that a cluster is restored from.");

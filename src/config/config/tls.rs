@@ -20,7 +20,12 @@ pub(crate) const TLS_OPTIONS: &[Opt] = &[
         "The file with the key and the certificates of this node: PEM, PKCS12 or JKS.",
     ),
     store("ssl.keystore.password", Password, "null", "The password of a PKCS12 or JKS keystore."),
-    store("ssl.keystore.type", Text, "JKS", "JKS, PKCS12 or PEM. The content of a file decides."),
+    store(
+        "ssl.keystore.type",
+        Text,
+        "JKS",
+        "JKS, PKCS12 or PEM. Ottla finds the format of a keystore or truststore from its content, whatever this option says.",
+    ),
     store("ssl.keystore.key", Password, "null", "The private key as PEM text, instead of a file."),
     store(
         "ssl.keystore.certificate.chain",
@@ -47,7 +52,12 @@ pub(crate) const TLS_OPTIONS: &[Opt] = &[
         "The file with the trusted certificates: PEM, PKCS12 or JKS. Default: those of the system.",
     ),
     store("ssl.truststore.password", Password, "null", "The password of the truststore."),
-    store("ssl.truststore.type", Text, "JKS", "JKS, PKCS12 or PEM. The content of a file decides."),
+    store(
+        "ssl.truststore.type",
+        Text,
+        "JKS",
+        "JKS, PKCS12 or PEM. Ottla finds the format of a keystore or truststore from its content, whatever this option says.",
+    ),
     store(
         "ssl.truststore.certificates",
         Password,
@@ -64,7 +74,7 @@ pub(crate) const TLS_OPTIONS: &[Opt] = &[
         "ssl.client.auth",
         Text,
         "none",
-        "Whether clients show a certificate: required, requested or none. A SASL_SSL listener reads only its own key.",
+        "Whether clients show a certificate: required, requested or none. A SASL_SSL listener obeys only listener.name.NAME.ssl.client.auth.",
     ),
     fixed(
         "ssl.principal.mapping.rules",
@@ -72,14 +82,24 @@ pub(crate) const TLS_OPTIONS: &[Opt] = &[
         "DEFAULT",
         "How the subject of a client's certificate becomes a user name: RULE:regex/replacement/ with an optional L or U, or DEFAULT.",
     ),
-    fixed("ssl.enabled.protocols", List, "TLSv1.2,TLSv1.3", "The versions of TLS."),
+    fixed(
+        "ssl.enabled.protocols",
+        List,
+        "TLSv1.2,TLSv1.3",
+        "The versions of TLS that are allowed.",
+    ),
     fixed(
         "ssl.protocol",
         Text,
         "TLSv1.3",
         "With TLSv1.2 this node connects to others with that version only.",
     ),
-    fixed("ssl.cipher.suites", List, "", "The cipher suites, by their IANA names. Default: all."),
+    fixed(
+        "ssl.cipher.suites",
+        List,
+        "",
+        "The TLS cipher suites that are allowed, by their IANA names. Default: all.",
+    ),
     fixed(
         "ssl.endpoint.identification.algorithm",
         Text,

@@ -51,7 +51,7 @@ options! {
     /// PARTITION:BROKER, comma separated, or * for all.
     follower_replication_throttled_replicas: ThrottledReplicas = "" in repeats(),
         "follower.replication.throttled.replicas", Topic;
-    /// Bytes between two entries of an index.
+    /// How many bytes of records lie between two entries of a segment's offset index.
     index_interval_bytes: i32 = "4096" in at_least(0),
         "index.interval.bytes" from "log.index.interval.bytes", Topic;
     /// The longest time until a record is compacted, also if no more are written. The cleaner may
@@ -92,16 +92,20 @@ options! {
     /// How long the records of a tiered topic stay on the disk; -2 means as retention.ms.
     local_retention_ms: i64 = "-2" in at_least(-2),
         "local.retention.ms" from "log.local.retention.ms", Topic;
-    /// A closed segment is uploaded when so many bytes follow it; -1 means as local.retention.bytes.
+    /// A closed segment of a tiered topic is uploaded when this many bytes follow it; -1 means as
+    /// local.retention.bytes.
     remote_copy_lag_bytes: i64 = "-1" in at_least(-1),
         "remote.copy.lag.bytes" from "log.remote.copy.lag.bytes", Topic;
-    /// A closed segment is uploaded when it has this age; -1 means as local.retention.ms.
+    /// A closed segment of a tiered topic is uploaded when it has this age; -1 means as
+    /// local.retention.ms.
     remote_copy_lag_ms: i64 = "0" in at_least(-1),
         "remote.copy.lag.ms" from "log.remote.copy.lag.ms", Topic;
-    /// Stops the uploads of a tiered topic. What is in the store is still read.
+    /// Stops the uploads of a tiered topic. Records that are already in the object store are still
+    /// served.
     remote_log_copy_disable: bool = "false" in any(),
         "remote.log.copy.disable", Topic;
-    /// Allows remote.storage.enable=false, which deletes the records that only the store has.
+    /// Allows remote.storage.enable=false, which deletes the records that only the object store
+    /// has.
     remote_log_delete_on_disable: bool = "false" in any(),
         "remote.log.delete.on.disable", Topic;
     /// Whether old records move to the object store. All brokers need object.store.url.
@@ -115,7 +119,7 @@ options! {
     /// The largest segment of a log, in bytes.
     segment_bytes: i32 = "1073741824" in at_least(1 << 20),
         "segment.bytes" from "log.segment.bytes", Topic;
-    /// The largest index, in bytes. A full one begins a new segment.
+    /// The largest index of a segment, in bytes. When an index is full, a new segment begins.
     segment_index_bytes: i32 = "10485760" in at_least(4),
         "segment.index.bytes" from "log.index.size.max.bytes", Topic;
     /// A random time up to this is subtracted from segment.ms, so that logs do not roll at the same time.
@@ -145,7 +149,7 @@ impl TopicConfig {
                 default: option.default_text().unwrap_or("not set"),
             }),
         })?;
-        // A new default of the brokers must not hide the records that only the store has.
+        // A new default of the brokers must not hide the records that only the object store has.
         config.cleanup_policy.compact &=
             !config.remote_storage_enable || overrides.contains_key("cleanup.policy");
         Ok(config)
