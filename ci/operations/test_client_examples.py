@@ -10,7 +10,9 @@ import brokers
 import kafka_jars
 import pytest
 
-EXAMPLES = dict(re.findall(r"```(\w+)\n(.*?)```", (brokers.ROOT / "docs/clients.md").read_text(), re.DOTALL))
+# ci/security/test_manual.py runs the examples with TLS.
+PLAIN_PART = (brokers.ROOT / "docs/clients.md").read_text().partition("\n## TLS and logins\n")[0]
+EXAMPLES = dict(re.findall(r"```(\w+)\n(.*?)```", PLAIN_PART, re.DOTALL))
 FILES = {"java": "Hello.java", "python": "hello.py", "go": "hello.go", "js": "hello.js", "c": "hello.c", "rust": "hello.rs"}
 CLIENTS = brokers.ROOT / "ci/clients"
 
