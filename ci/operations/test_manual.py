@@ -37,6 +37,14 @@ def test_each_page_and_decision_is_in_its_index():
         assert not missing, f"add them to {index}"
 
 
+def test_the_figures_on_the_first_screen_are_those_of_the_measured_table():
+    readme = (ROOT / "README.md").read_text()
+    figures = re.findall(r"([\d.,]+) (?:MB/s|MiB|ms)\b", readme.partition("\n## ")[0])
+
+    assert figures
+    assert [figure for figure in figures if f"| {figure} |" not in readme] == [], "copy them from the table in README.md"
+
+
 def test_the_book_has_every_page_a_search_and_no_broken_link(tmp_path):
     assert book.build(tmp_path) == []
     assert book.broken_links(tmp_path) == []
