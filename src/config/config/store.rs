@@ -25,7 +25,7 @@ pub(super) const CHECK_BYTES: Opt = Opt::new("object.store.check.bytes", Kind::L
     .doc("About how many bytes of uploaded segments a broker reads back in each object.store.sweep.interval.ms, to find corrupt ones. One broker also reads as many bytes of the backup's newest records.");
 pub(super) const MERGE_SEGMENTS: Opt = Opt::new("object.store.merge.segments", Kind::Int, "16")
     .range(Range::IntOr { min: 2, max: 256, or: 0 })
-    .doc("How many consecutive small segments in the object store are merged into one. 0 turns merging off.");
+    .doc("How many consecutive small segments in the object store are merged into one. With 0 no segments are merged.");
 pub(super) const PAGE_SEGMENTS: Opt = Opt::new("object.store.page.segments", Kind::Int, "64")
     .range(Range::IntOr { min: 1, max: 4096, or: 0 })
     .doc("A manifest lists a partition's segments in the object store. Entries that only restore points need move out of it into separate objects, called pages, with this many entries each. With 0 all entries return to the manifest.");
