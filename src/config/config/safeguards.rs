@@ -13,7 +13,7 @@ options! {
     controller_quorum_restart_wait_ms: i64 = "45000" in at_least(0),
         "controller.quorum.restart.wait.ms", ReadOnly;
     /// How often the scrubber begins to check all segments for corrupt batches. An interrupted
-    /// check resumes within ten minutes of a restart. 0 turns the scrubber off.
+    /// check resumes within ten minutes of a restart. 0 turns scrubbing off.
     log_scrub_interval_ms: i64 = "604800000" in at_least(0), "log.scrub.interval.ms", ReadOnly;
     /// The most bytes in a second that the scrubber reads in each log directory, while it checks
     /// segments for corrupt batches.
