@@ -125,6 +125,8 @@ pub fn read_response<R: Request>(
     reader: &mut Reader,
     version: i16,
 ) -> Result<(ResponseHeader, R::Response), DecodeError> {
+    reader.expect_response();
+
     let header = ResponseHeader::decode(reader, R::API.response_header_version(version))?;
     let response = R::Response::decode(reader, version)?;
     reader.finish()?;
@@ -152,6 +154,11 @@ mod tests {
     use super::*;
     use crate::messages::heartbeat_request::HeartbeatRequest;
     use crate::messages::heartbeat_response::HeartbeatResponse;
+    use crate::messages::metadata_request::MetadataRequest;
+    use crate::messages::metadata_response::{
+        MetadataResponse, MetadataResponsePartition, MetadataResponseTopic,
+    };
+    use crate::wire::ELEMENTS_MAX;
 
     #[test]
     fn a_request_arrives_as_it_was_sent() {
@@ -198,5 +205,26 @@ mod tests {
     fn an_unknown_api_is_named() {
         let error = RequestFrame::decode(Bytes::from_static(&[0x03, 0xe7, 0, 0, 0, 0, 0, 1]));
         assert_eq!(error.unwrap_err(), DecodeError::UnknownApi { key: 999 });
+    }
+
+    #[test]
+    fn a_response_is_bounded_by_its_memory_and_not_by_its_elements() {
+        let partition = MetadataResponsePartition {
+            replica_nodes: vec![1, 2, 3],
+            isr_nodes: vec![1, 2, 3],
+            ..Default::default()
+        };
+        let partitions = vec![partition; ELEMENTS_MAX / 7 + 1];
+        let topic = MetadataResponseTopic { partitions, ..Default::default() };
+        let response = MetadataResponse { topics: vec![topic], ..Default::default() };
+        let sent = encode_response(&mut Writer::new(), ApiKey::Metadata, 12, 9, &response);
+        let frame = sent.unwrap().to_bytes().slice(4..);
+
+        let (_, arrived) = decode_response::<MetadataRequest>(frame.clone(), 12).unwrap();
+        assert!(arrived == response);
+
+        let refused =
+            read_response::<MetadataRequest>(&mut Reader::with_budget(frame, 1 << 20), 12);
+        assert!(matches!(refused, Err(DecodeError::Budget { .. })));
     }
 }

@@ -81,6 +81,7 @@ impl Reading<'_> {
     fn read(&mut self, header: Header, frame: &Bytes) -> Result<(), DecodeError> {
         let Header { api, version } = header;
         let body = &mut Reader::new(frame.clone());
+        body.expect_response();
         ResponseHeader::decode(body, api.response_header_version(version))?;
 
         match api {

@@ -11,6 +11,8 @@ const BUDGET_PER_BYTE: usize = 100;
 /// Elements for which memory is taken before the first was read, where they need much more memory
 /// than bytes on the wire.
 const ELEMENTS_AHEAD: usize = 16;
+/// The memory of one decoded response. The metadata of two million partitions takes a quarter.
+const RESPONSE_BUDGET_MAX: usize = 1 << 30;
 
 /// A position in bytes, and the version that they are read at.
 #[derive(Clone, Debug)]
@@ -36,6 +38,14 @@ impl Reader {
     pub fn with_budget(bytes: Bytes, budget: usize) -> Reader {
         let (end, elements) = (bytes.len(), ELEMENTS_MAX);
         Reader { bytes, at: 0, end, budget, elements, version: 0, flexible: false }
+    }
+
+    /// Lifts the limit on elements, which protects a server from requests. A response grows with
+    /// its cluster, by seven elements for a partition, so only its memory is bounded.
+    #[doc(hidden)]
+    pub fn expect_response(&mut self) {
+        self.elements = usize::MAX;
+        self.budget = self.budget.min(RESPONSE_BUDGET_MAX);
     }
 
     /// The bytes that it may still allocate.

@@ -160,9 +160,7 @@ impl Cluster {
 
         let response =
             request.read_response(&mut reader, version).map_err(|error| match error {
-                DecodeError::Budget { .. } | DecodeError::TooManyElements { .. } => {
-                    self.memory.refuse()
-                }
+                DecodeError::Budget { .. } => self.memory.refuse(),
                 error => CallError::from(error).into(),
             })?;
 
