@@ -9,6 +9,8 @@ use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use crate::types::steps;
+
 const CHUNK_LEN_MAX: usize = 64;
 
 type Chunk<K, V> = Arc<Vec<(K, V)>>;
@@ -33,8 +35,9 @@ impl<K, V> CowMap<K, V> {
         Arc::ptr_eq(&self.chunks, &other.chunks)
     }
 
+    /// Each entry counts as one of the `steps`, so that tests notice a scan of the metadata.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> {
-        self.chunks.iter().flat_map(|chunk| chunk.iter().map(|(key, value)| (key, value)))
+        self.chunks.iter().flat_map(|chunk| chunk.iter().map(visit))
     }
 
     pub fn keys(&self) -> impl DoubleEndedIterator<Item = &K> {
@@ -82,7 +85,7 @@ impl<K: Ord, V> CowMap<K, V> {
             .get(first)
             .map_or(0, |chunk| chunk.partition_point(|(held, _)| before(held)));
         let rest = self.chunks[first..].iter().flat_map(|chunk| chunk.iter());
-        rest.skip(skipped).map(|(key, value)| (key, value))
+        rest.skip(skipped).map(visit)
     }
 
     /// The chunk that contains `key`, if any.
@@ -220,6 +223,11 @@ impl<'a, K, V> Cursor<'a, K, V> {
             self.skip_chunk();
         }
     }
+}
+
+fn visit<K, V>((key, value): &(K, V)) -> (&K, &V) {
+    steps::count();
+    (key, value)
 }
 
 fn last_key<K, V>(chunk: &Chunk<K, V>) -> &K {

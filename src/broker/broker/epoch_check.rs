@@ -3,7 +3,7 @@
 //! It may be cut off from the controllers, or its disk may hang. Either way it would go on acknowledging records
 //! that the next leader never gets. If there is no controller at all, no epoch ends, and it serves on.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -17,6 +17,7 @@ use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::nonblocking::NodeMutex;
 use crate::metadata::image::MetadataImage;
+use crate::metadata::topic::Topic;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
@@ -107,30 +108,32 @@ impl EpochCheck {
     }
 
     fn ask_all_peers(self: &Arc<Self>) {
-        for &peer in self.broker.image().brokers.keys() {
-            if peer == self.broker.node() || !self.busy_peers.lock().insert(peer) {
+        let image = self.broker.image();
+        for (peer, request) in requests_by_peer(&image, self.broker.node()) {
+            if !self.busy_peers.lock().insert(peer) {
                 continue;
             }
+
             let check = self.clone();
+            let image = image.clone();
             self.broker.env().spawn("check-epochs", async move {
-                check.ask(peer).await;
+                check.ask(peer, &image, request).await;
                 check.busy_peers.lock().remove(&peer);
             });
         }
     }
 
-    async fn ask(&self, peer: NodeId) {
+    /// `image` has the epochs of the request.
+    async fn ask(&self, peer: NodeId, image: &MetadataImage, request: OffsetForLeaderEpochRequest) {
         let cluster = &self.broker.cluster;
-        let image = cluster.image();
-        let request = request_for(&image, cluster.node, peer);
-        let count: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
-        let Some(address) = cluster.address_of(peer).filter(|_| count > 0) else { return };
+        let Some(address) = cluster.address_of(peer) else { return };
 
         let call = cluster.peers.call_node(&address, "check-epochs", &request, RESPONSE_WAIT_MAX);
         if let Ok((_, response)) = call.await {
-            self.on_response(peer, &image, &response);
+            self.on_response(peer, image, &response);
         }
 
+        let count: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
         cluster.env.clock().sleep(PAUSE_PER_PARTITION * count as u32).await;
     }
 
@@ -181,25 +184,81 @@ impl EpochCheck {
     }
 }
 
-/// Names the partitions that both brokers have. A replica that knows a later epoch answers FENCED_LEADER_EPOCH,
-/// whether it leads or not.
-fn request_for(image: &MetadataImage, node: NodeId, peer: NodeId) -> OffsetForLeaderEpochRequest {
-    let mut topics = Vec::new();
+/// For each registered peer, the partitions that it shares with `node`. A replica that knows a
+/// later epoch answers FENCED_LEADER_EPOCH, whether it leads or not.
+///
+/// One pass serves all peers. Every broker does this twice a second during an outage, on a thread
+/// that also serves clients and applies the metadata.
+fn requests_by_peer(
+    image: &MetadataImage,
+    node: NodeId,
+) -> BTreeMap<NodeId, OffsetForLeaderEpochRequest> {
+    let mut requests = BTreeMap::new();
     for topic in image.topics.values() {
-        let shared = topic
-            .partitions
-            .iter()
-            .filter(|(_, known)| known.replicas.contains(&node) && known.replicas.contains(&peer));
-        let partitions: Vec<_> = shared
-            .map(|(&partition, known)| OffsetForLeaderPartition {
+        for (peer, partitions) in shared_partitions(topic, node) {
+            let empty = || OffsetForLeaderEpochRequest { replica_id: node.0, topics: Vec::new() };
+            let shared = OffsetForLeaderTopic { topic: Text::new(&topic.name), partitions };
+            requests.entry(peer).or_insert_with(empty).topics.push(shared);
+        }
+    }
+
+    requests.retain(|peer, _| image.brokers.contains_key(peer));
+    requests
+}
+
+fn shared_partitions(
+    topic: &Topic,
+    node: NodeId,
+) -> BTreeMap<NodeId, Vec<OffsetForLeaderPartition>> {
+    let mut by_peer: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
+    let own = topic.partitions.iter().filter(|(_, known)| known.replicas.contains(&node));
+    for (&partition, known) in own {
+        for &peer in known.replicas.iter().filter(|&&replica| replica != node) {
+            by_peer.entry(peer).or_default().push(OffsetForLeaderPartition {
                 partition,
                 current_leader_epoch: known.leader_epoch.0,
                 leader_epoch: -1,
-            })
-            .collect();
-        if !partitions.is_empty() {
-            topics.push(OffsetForLeaderTopic { topic: Text::new(&topic.name), partitions });
+            });
         }
     }
-    OffsetForLeaderEpochRequest { replica_id: node.0, topics }
+    by_peer
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::testing::TestController;
+    use crate::types::steps;
+
+    #[test]
+    fn each_peer_is_asked_for_the_partitions_that_it_shares() {
+        let mut cluster = TestController::with_brokers(4);
+        cluster.create("t", &[&[1, 2], &[3, 1], &[2, 4], &[2, 1]]);
+
+        let requests = requests_by_peer(&cluster.image, NodeId(1));
+
+        let asked = requests.iter().map(|(peer, request)| {
+            let [topic] = &request.topics[..] else { panic!("a topic is named once") };
+            (peer.0, Vec::from_iter(topic.partitions.iter().map(|asked| asked.partition)))
+        });
+        assert_eq!(Vec::from_iter(asked), [(2, vec![0, 3]), (3, vec![1])]);
+    }
+
+    #[test]
+    fn a_round_looks_at_each_partition_once_however_many_peers_there_are() {
+        const PARTITIONS: usize = 200;
+
+        for brokers in [3, 30] {
+            let mut cluster = TestController::with_brokers(brokers);
+            let pairs = (2..=brokers).cycle().take(PARTITIONS).map(|peer| [1, peer]);
+            let pairs = Vec::from_iter(pairs);
+            cluster.create("t", &Vec::from_iter(pairs.iter().map(|pair| &pair[..])));
+
+            let mut peers = 0;
+            let visited =
+                steps::measure(|| peers = requests_by_peer(&cluster.image, NodeId(1)).len());
+
+            assert_eq!((peers, visited), (brokers as usize - 1, 1 + PARTITIONS as u64));
+        }
+    }
 }
