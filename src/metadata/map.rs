@@ -7,7 +7,7 @@
 use std::borrow::Borrow;
 use std::fmt;
 use std::ops::Bound;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use crate::types::steps;
 
@@ -21,6 +21,13 @@ pub struct CowMap<K, V> {
     len: usize,
 }
 
+/// Recognizes one state of a map, without keeping its entries in memory.
+///
+/// The weak reference reserves the address of the list of chunks, and `Arc::make_mut` moves a list
+/// that has such a reference. So no other state can have that address.
+#[derive(Clone, Debug)]
+pub struct MapVersion<K, V>(Weak<Vec<Chunk<K, V>>>);
+
 impl<K, V> CowMap<K, V> {
     pub fn len(&self) -> usize {
         self.len
@@ -33,6 +40,15 @@ impl<K, V> CowMap<K, V> {
     /// Whether nothing was changed since one of them was cloned from the other. Takes no time.
     pub fn is_same(&self, other: &CowMap<K, V>) -> bool {
         Arc::ptr_eq(&self.chunks, &other.chunks)
+    }
+
+    pub fn version(&self) -> MapVersion<K, V> {
+        MapVersion(Arc::downgrade(&self.chunks))
+    }
+
+    /// As `is_same`, for the map that `version` was taken from.
+    pub fn has_version(&self, version: &MapVersion<K, V>) -> bool {
+        std::ptr::eq(Arc::as_ptr(&self.chunks), version.0.as_ptr())
     }
 
     /// Each entry counts as one of the `steps`, so that tests notice a scan of the metadata.
@@ -293,6 +309,21 @@ mod tests {
             1 => (0..400u16).prop_map(Step::Raise),
         ];
         proptest::collection::vec(step, 0..1500)
+    }
+
+    #[test]
+    fn a_version_ends_with_each_change_also_of_a_map_that_has_no_clone() {
+        let changes: [fn(&mut CowMap<u8, u8>); 3] =
+            [|map| _ = map.insert(2, 0), |map| _ = map.remove(&1), |map| _ = map.get_mut(&1)];
+
+        for change in changes {
+            let mut map = CowMap::from_iter([(1, 0)]);
+            let version = map.version();
+            assert!(map.clone().has_version(&version));
+
+            change(&mut map);
+            assert!(!map.has_version(&version));
+        }
     }
 
     proptest! {

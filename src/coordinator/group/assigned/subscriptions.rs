@@ -11,7 +11,7 @@ use siphasher::sip::SipHasher13;
 
 use crate::group::size;
 use crate::metadata::image::MetadataImage;
-use crate::metadata::map::CowMap;
+use crate::metadata::map::MapVersion;
 use crate::metadata::topic::Topic;
 use crate::protocol::messages::consumer_group_regular_expression_value::ConsumerGroupRegularExpressionValue as Resolved;
 use crate::protocol::wire::Text;
@@ -47,35 +47,44 @@ pub struct Summary {
     pub partitions: usize,
 }
 
-/// A summary, and the topics of the cluster that it was computed with.
+/// A summary, and what it was computed from. An idle group may stay for a week, so this must not
+/// keep the topics of the cluster in memory.
 #[derive(Clone, Debug)]
 struct KnownSummary {
-    ids: CowMap<Arc<str>, TopicId>,
-    topics: CowMap<TopicId, Arc<Topic>>,
+    topics: MapVersion<TopicId, Arc<Topic>>,
     summary: Summary,
+    /// The names that were subscribed or given up since, and that `summary` does not reflect yet.
+    changed: BTreeSet<Text>,
 }
 
 impl KnownSummary {
-    fn of_topic(&self, name: &str) -> Summary {
+    /// A second change of a name undoes the first.
+    fn on_changed(&mut self, name: &Text) {
+        if !self.changed.remove(name) {
+            self.changed.insert(name.clone());
+        }
+    }
+}
+
+impl Summary {
+    fn of_topic(image: &MetadataImage, name: &str) -> Summary {
         steps::count();
-        let topic = self.ids.get(name).and_then(|id| self.topics.get(id));
-        let Some(topic) = topic else { return Summary::default() };
+        let Some(topic) = image.topic(name) else { return Summary::default() };
+
         let mut hasher = SipHasher13::new();
         hasher.write(&topic.id.0);
         hasher.write_u64(topic.partitions.len() as u64);
         Summary { hash: hasher.finish(), partitions: topic.partitions.len() }
     }
 
-    fn add(&mut self, name: &str) {
-        let Summary { hash, partitions } = self.of_topic(name);
-        self.summary.hash = self.summary.hash.wrapping_add(hash);
-        self.summary.partitions += partitions;
+    fn add(&mut self, topic: Summary) {
+        self.hash = self.hash.wrapping_add(topic.hash);
+        self.partitions += topic.partitions;
     }
 
-    fn remove(&mut self, name: &str) {
-        let Summary { hash, partitions } = self.of_topic(name);
-        self.summary.hash = self.summary.hash.wrapping_sub(hash);
-        self.summary.partitions -= partitions;
+    fn remove(&mut self, topic: Summary) {
+        self.hash = self.hash.wrapping_sub(topic.hash);
+        self.partitions -= topic.partitions;
     }
 }
 
@@ -143,10 +152,11 @@ impl Subscriptions {
     fn add_topics(&mut self, names: &[Text]) -> Vec<Text> {
         let add = |name: &Text| {
             let known = self.topics.get_key_value(name).map(|(known, _)| known.clone());
-            if let (None, Some(summary)) = (&known, &mut self.summary) {
-                summary.add(name);
-            }
+            let is_new = known.is_none();
             let name = known.unwrap_or_else(|| name.detach());
+            if is_new && let Some(summary) = &mut self.summary {
+                summary.on_changed(&name);
+            }
             *self.topics.entry(name.clone()).or_default() += 1;
             name
         };
@@ -158,7 +168,7 @@ impl Subscriptions {
             if release(&mut self.topics, name)
                 && let Some(summary) = &mut self.summary
             {
-                summary.remove(name);
+                summary.on_changed(name);
             }
         }
     }
@@ -213,15 +223,26 @@ impl Subscriptions {
         one == other || is_within(one, other) && is_within(other, one)
     }
 
-    /// Takes time only after a topic of the cluster has changed.
+    /// Looks at all subscribed topics only after a topic of the cluster has changed.
     pub fn summary(&mut self, image: &MetadataImage) -> Summary {
-        if let Some(known) = self.summary.as_ref().filter(|it| it.topics.is_same(&image.topics)) {
+        let current = self.summary.as_mut().filter(|known| image.topics.has_version(&known.topics));
+        if let Some(known) = current {
+            for name in std::mem::take(&mut known.changed) {
+                let topic = Summary::of_topic(image, &name);
+                match self.topics.contains_key(&name) {
+                    true => known.summary.add(topic),
+                    false => known.summary.remove(topic),
+                }
+            }
             return known.summary;
         }
-        let (ids, topics) = (image.topic_ids.clone(), image.topics.clone());
-        let mut known = KnownSummary { ids, topics, summary: Summary::default() };
-        self.topics.keys().for_each(|name| known.add(name));
-        self.summary.insert(known).summary
+
+        let mut summary = Summary::default();
+        self.topics.keys().for_each(|name| summary.add(Summary::of_topic(image, name)));
+
+        let topics = image.topics.version();
+        self.summary = Some(KnownSummary { topics, summary, changed: BTreeSet::new() });
+        summary
     }
 
     pub fn size_bytes(&self) -> usize {
@@ -237,4 +258,30 @@ fn release<K: Ord>(users: &mut BTreeMap<K, usize>, key: &K) -> bool {
     let count = users.get_mut(key).expect("each user was added");
     *count -= 1;
     *count == 0 && users.remove(key).is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::group::consumer::tests::image;
+
+    #[test]
+    fn a_summary_that_follows_the_members_is_that_of_their_topics() {
+        let topics =
+            [("a", TopicId([1; 16]), 1), ("b", TopicId([2; 16]), 2), ("c", TopicId([3; 16]), 4)];
+        let cluster = image(&topics);
+        let of = |names: &[&str]| {
+            Subscription::new(names.iter().map(|name| Text::new(name)).collect(), None)
+        };
+        let mut followed = Subscriptions::default();
+        let first = followed.add(&of(&["a", "b"]));
+        assert_eq!(followed.summary(&cluster).partitions, 3);
+
+        followed.remove(&first);
+        followed.add(&of(&["b", "c", "unknown"]));
+
+        let summary = followed.summary(&cluster);
+        assert_eq!(summary.partitions, 6);
+        assert_eq!(summary, followed.summary(&image(&topics)), "another image is read in full");
+    }
 }

@@ -12,7 +12,7 @@ use crate::group::{GroupContext, Groups};
 use crate::metadata::acls::Acls;
 use crate::metadata::authorizer::Access;
 use crate::metadata::image::MetadataImage;
-use crate::metadata::map::CowMap;
+use crate::metadata::map::MapVersion;
 use crate::protocol::messages::consumer_group_regular_expression_value::ConsumerGroupRegularExpressionValue;
 use crate::protocol::wire::Text;
 use crate::runtime::WriteError;
@@ -29,7 +29,7 @@ const NEW_REGEX_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Lookups {
     looked_up_at: Option<Instant>,
     /// The topics of the cluster for which the log has the matches of all expressions.
-    resolved_names: Option<CowMap<Arc<str>, TopicId>>,
+    resolved_names: Option<MapVersion<Arc<str>, TopicId>>,
     /// The digest of the ACLs with which they were found.
     resolved_acls: u64,
     /// Who has last sent a heartbeat with each expression, if there is an authorizer.
@@ -77,7 +77,7 @@ impl ConsumerGroup {
         let is_stale = self.kind.subscriptions.regexes().len() > 0
             && resolved_names
                 .as_ref()
-                .is_none_or(|names| has_new_acls || !names.is_same(&image.topic_ids));
+                .is_none_or(|names| has_new_acls || !image.topic_ids.has_version(names));
         let has_new = !self.kind.subscriptions.unresolved().is_empty();
         if !self.job.is_free(now) {
             None
@@ -114,7 +114,7 @@ impl ConsumerGroup {
             let lookups = &mut group.kind.lookups;
             lookups.looked_up_at = Some(ctx.now);
             if is_complete {
-                lookups.resolved_names = Some(searched.topic_ids.clone());
+                lookups.resolved_names = Some(searched.topic_ids.version());
                 lookups.resolved_acls = searched.acls.digest();
             }
             Ok(())

@@ -156,3 +156,19 @@ fn the_steps_grow_in_proportion_to_the_members() {
         assert!(small > 1000 && large <= factor_max * small, "{small} and {large} steps");
     }
 }
+
+#[test]
+fn an_empty_group_keeps_nothing_of_the_image_of_its_last_heartbeat() {
+    let mut world = World::new(CONFIG);
+    world.settle(&mut [by_regex("m", "a|b")]);
+    world.pass(60_000);
+    let topic = Arc::downgrade(world.image.topic("a").unwrap());
+    let name = Arc::downgrade(&world.image.topic("a").unwrap().name);
+
+    let next = image(&[("a", A, 4), ("b", B, 2)]);
+    world.on_event(|groups, _| groups.on_metadata(&next));
+    world.image = next;
+
+    assert_eq!(world.state(), "Empty");
+    assert_eq!((topic.strong_count(), name.strong_count()), (0, 0));
+}
