@@ -42,5 +42,6 @@ pub mod sessions;
 pub mod snapshot_generator;
 pub mod testing;
 pub mod tokens;
+mod topic_index;
 pub mod topics;
 pub mod update_features;

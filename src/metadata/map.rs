@@ -174,6 +174,17 @@ pub enum MapChange<'a, K, V> {
     Changed(&'a K, &'a V, &'a V),
 }
 
+impl<'a, K, V> MapChange<'a, K, V> {
+    /// The key, the old value and the new value.
+    pub fn into_sides(self) -> (&'a K, Option<&'a V>, Option<&'a V>) {
+        match self {
+            MapChange::Added(key, is) => (key, None, Some(is)),
+            MapChange::Removed(key, was) => (key, Some(was), None),
+            MapChange::Changed(key, was, is) => (key, Some(was), Some(is)),
+        }
+    }
+}
+
 impl<K: Ord, V: PartialEq> CowMap<K, V> {
     /// The changes from `older` to this map, in key order. Shared chunks are skipped.
     pub fn changes_since<'a>(&'a self, older: &'a CowMap<K, V>) -> Vec<MapChange<'a, K, V>> {

@@ -149,7 +149,7 @@ fn next_step(
         false if request.want_shut_down => {
             let has_successors =
                 image.brokers.keys().any(|&other| other != id && is_active(image, other));
-            match context.scans.leads_any(id) {
+            match context.scans.leads_any(id, context.index) {
                 true if has_successors => Step::HandOver,
                 true => Step::Fence,
                 false if !broker.in_controlled_shutdown => Step::Fence,

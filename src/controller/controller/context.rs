@@ -9,6 +9,7 @@ use crate::config::layers::Layers;
 use crate::controller::heartbeat_scans::HeartbeatScans;
 use crate::controller::mutation_quota::MutationQuota;
 use crate::controller::sessions::Sessions;
+use crate::controller::topic_index::TopicIndex;
 use crate::metadata::authorizer::Access;
 use crate::metadata::image::{ConfigOverrides, ConfigResource, MetadataImage};
 use crate::quorum::raft::voter_changes::KRaftVersion;
@@ -18,6 +19,8 @@ use crate::types::{Instant, NodeId, Offset};
 /// The input of `ControllerRequest::decide`.
 pub struct Context<'a> {
     pub image: &'a MetadataImage,
+    /// The index of the topics of `image`.
+    pub(super) index: &'a TopicIndex,
     /// Who sent the request, also if a broker forwarded it. `None` for the controller's own work.
     pub caller: Option<&'a Caller>,
     /// What the caller may do, by the ACLs of `image`.

@@ -14,6 +14,7 @@ use crate::config::topic::TopicConfig;
 use crate::controller::context::Context;
 use crate::controller::partition_change::{Election, NoLiveLeader, PartitionChangeBuilder, Target};
 use crate::controller::sessions::{Presence, Sessions};
+use crate::controller::topic_index::{FoundPartition, TopicIndex, all_partitions};
 use crate::metadata::image::{ConfigOverrides, ConfigResource, MetadataImage};
 use crate::metadata::record::MetadataVersion;
 use crate::metadata::topic::{
@@ -21,7 +22,6 @@ use crate::metadata::topic::{
 };
 use crate::protocol::messages::MetadataRecord;
 use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
-use crate::types::work_count::WorkCount;
 use crate::types::{DirectoryId, Instant, NodeId};
 
 mod impaired;
@@ -53,6 +53,7 @@ impl ElectionOptions {
 #[derive(Clone, Copy)]
 pub struct BrokerPresence<'a> {
     image: &'a MetadataImage,
+    index: &'a TopicIndex,
     layers: &'a Layers,
     sessions: &'a Sessions,
     now: Instant,
@@ -82,6 +83,7 @@ impl<'a> BrokerPresence<'a> {
     ) -> BrokerPresence<'a> {
         BrokerPresence {
             image: context.image,
+            index: context.index,
             layers: context.layers,
             sessions: context.sessions,
             now: context.now,
@@ -109,21 +111,42 @@ impl<'a> BrokerPresence<'a> {
 
     /// Elects leaders and changes in-sync sets wherever the changes matter.
     pub fn update_partitions(&self, records: &mut Vec<MetadataRecord>) {
-        self.update_where(|partition| self.concerns(partition), records);
+        // A directory that has moved between brokers may be named for any of them.
+        if !self.lost_directories.is_empty() {
+            return self.update_where(|partition| self.concerns(partition), records);
+        }
+
+        let named = self.index.partitions_of(self.changes.iter().map(|(id, _)| *id));
+        let concerned = named.filter(|found| self.concerns(found.partition));
+        self.decide_each(concerned, records, |elections, found| {
+            elections.update(found.index, found.partition)
+        });
     }
 
+    /// Looks at all partitions of the cluster.
     pub fn update_where(
         &self,
         is_concerned: impl Fn(&PartitionRegistration) -> bool,
         records: &mut Vec<MetadataRecord>,
     ) {
-        WorkCount::ScannedPartitions.add(self.image.partition_count as usize);
-        for topic in self.image.topics.values() {
-            let mut elections = None;
-            for (&index, partition) in topic.partitions.iter().filter(|(_, it)| is_concerned(it)) {
-                let elections = elections.get_or_insert_with(|| self.topic(topic));
-                records.extend(elections.update(index, partition).map(MetadataRecord::from));
-            }
+        let concerned = all_partitions(self.image).filter(|found| is_concerned(found.partition));
+        self.decide_each(concerned, records, |elections, found| {
+            elections.update(found.index, found.partition)
+        });
+    }
+
+    /// Resolves the options of a topic once for all of its `partitions`, which are adjacent.
+    fn decide_each(
+        &self,
+        partitions: impl Iterator<Item = FoundPartition<'a>>,
+        records: &mut Vec<MetadataRecord>,
+        decide: impl Fn(&TopicElections<'_>, FoundPartition<'_>) -> Option<PartitionChangeRecord>,
+    ) {
+        let mut current: Option<TopicElections<'_>> = None;
+        for found in partitions {
+            current.take_if(|elections| elections.topic.id != found.topic.id);
+            let elections = current.get_or_insert_with(|| self.topic(found.topic));
+            records.extend(decide(elections, found).map(MetadataRecord::from));
         }
     }
 

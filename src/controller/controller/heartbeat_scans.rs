@@ -1,27 +1,28 @@
-//! Remembers what heartbeats have found in all partitions. Pure.
+//! Remembers what heartbeats have found in the partitions of their brokers. Pure.
 //!
 //! A broker that stops, or has an impaired disk, sends up to 20 heartbeats a second. Each asks the same of every
 //! partition, and gets the same answer until the partitions or the brokers change.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::controller::context::Context;
 use crate::controller::reports::BrokerReport;
 use crate::controller::sessions::Presence;
+use crate::controller::topic_index::TopicIndex;
 use crate::metadata::image::{BrokerRegistration, ConfigOverrides, ConfigResource, MetadataImage};
 use crate::metadata::map::CowMap;
 use crate::metadata::topic::Topic;
 use crate::protocol::messages::MetadataRecord;
 use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
-use crate::types::work_count::WorkCount;
 use crate::types::{NodeId, TopicId};
 
 #[derive(Clone, Default)]
 pub struct HeartbeatScans {
     /// The other fields hold for these only.
     topics: CowMap<TopicId, Arc<Topic>>,
-    leaders: Option<BTreeSet<NodeId>>,
+    /// Whether a broker leads any partition.
+    leads: BTreeMap<NodeId, bool>,
     /// The scans that gave no record.
     fruitless: BTreeMap<(NodeId, Scan), Inputs>,
 }
@@ -57,16 +58,9 @@ impl HeartbeatScans {
         }
     }
 
-    pub(super) fn leads_any(&mut self, id: NodeId) -> bool {
-        let leaders = self.leaders.get_or_insert_with(|| {
-            let mut leaders = BTreeSet::new();
-            for topic in self.topics.values() {
-                WorkCount::ScannedPartitions.add(topic.partitions.len());
-                leaders.extend(topic.partitions.values().filter_map(|partition| partition.leader));
-            }
-            leaders
-        });
-        leaders.contains(&id)
+    pub(super) fn leads_any(&mut self, id: NodeId, index: &TopicIndex) -> bool {
+        let search = || index.partitions_of([id]).any(|found| found.partition.leader == Some(id));
+        *self.leads.entry(id).or_insert_with(search)
     }
 }
 

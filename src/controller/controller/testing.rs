@@ -13,6 +13,7 @@ use crate::controller::heartbeat_scans::HeartbeatScans;
 use crate::controller::mutation_quota::MutationQuota;
 use crate::controller::request::{ControllerRequest, ControllerResult};
 use crate::controller::sessions::{Heartbeat, Sessions};
+use crate::controller::topic_index::TopicIndex;
 use crate::metadata::authorizer::Access;
 use crate::metadata::image::{BrokerRegistration, ConfigResource, MetadataImage};
 use crate::metadata::record::{MetadataVersion, encode};
@@ -56,6 +57,7 @@ pub struct TestController {
     pub rng: Rng,
     pub sessions: Sessions,
     scans: HeartbeatScans,
+    index: TopicIndex,
     pub now: Instant,
     pub kraft_version: KRaftVersion,
 }
@@ -78,8 +80,9 @@ impl TestController {
         let rng = Rng::new(1);
         let kraft_version = KRaftVersion { level: 1, obstacle: None };
         let scans = HeartbeatScans::default();
+        let index = TopicIndex::default();
         let mut controller =
-            TestController { image, settings, rng, sessions, scans, now, kraft_version };
+            TestController { image, settings, rng, sessions, scans, index, now, kraft_version };
         for feature in features::FEATURES {
             let name = Text::new(feature.name);
             let record = FeatureLevelRecord { name, feature_level: feature.default_level };
@@ -188,12 +191,15 @@ impl TestController {
     }
 
     pub fn with_context<T>(&mut self, decide: impl FnOnce(&mut Context<'_>) -> T) -> T {
+        self.index.follow(&self.image);
+
         let layers = self.settings.layers_at(&self.image);
         decide(&mut Context {
             caller: None,
             access: Access::ALL,
             has_authorizer: true,
             image: &self.image,
+            index: &self.index,
             next_offset: self.image.provenance.end,
             settings: &self.settings,
             layers: &layers,

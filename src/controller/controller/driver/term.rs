@@ -18,6 +18,7 @@ use crate::controller::mutation_quota::{MutationQuota, OverQuota};
 use crate::controller::periodic::PeriodicTasks;
 use crate::controller::request::{ControllerError, ControllerResult, Operation, Requester};
 use crate::controller::sessions::Sessions;
+use crate::controller::topic_index::TopicIndex;
 use crate::controller::topics::BATCH_RECORDS_MAX;
 use crate::env::clock::Clock;
 use crate::env::counter::Counter;
@@ -51,6 +52,7 @@ pub struct Term {
     first_values: FirstValues,
     mutations: MutationQuota,
     scans: HeartbeatScans,
+    index: TopicIndex,
     authorizer: Arc<Authorizer>,
     /// Decisions that are not committed yet, oldest first.
     pending: VecDeque<PendingBatch>,
@@ -94,6 +96,7 @@ impl Term {
             },
             mutations: MutationQuota::new(&settings.layers),
             scans: HeartbeatScans::default(),
+            index: TopicIndex::default(),
             pending: VecDeque::new(),
             authorizer,
         }
@@ -232,11 +235,14 @@ impl Term {
         now: Instant,
         kraft_version: KRaftVersion,
     ) -> (Context<'a>, &'a mut PeriodicTasks) {
+        self.index.follow(self.replay.image());
+
         let context = Context {
             caller: None,
             access: Access::ALL,
             has_authorizer: self.authorizer.is_enabled(),
             image: self.replay.image(),
+            index: &self.index,
             next_offset: self.replay.end(),
             settings,
             layers: &self.layers,

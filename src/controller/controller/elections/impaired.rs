@@ -12,7 +12,6 @@ use crate::metadata::topic::PartitionRegistration;
 use crate::protocol::messages::MetadataRecord;
 use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
 use crate::types::NodeId;
-use crate::types::work_count::WorkCount;
 
 impl BrokerPresence<'_> {
     /// `report` is newer than the session of `broker`.
@@ -25,20 +24,14 @@ impl BrokerPresence<'_> {
         let is_impaired = |it: &PartitionRegistration| {
             it.isr.contains(&broker.id) && report.health(broker, it) == Health::Impaired
         };
-        WorkCount::ScannedPartitions.add(self.image.partition_count as usize);
-        for topic in self.image.topics.values() {
-            let mut elections = None;
-            for (&index, partition) in topic.partitions.iter().filter(|(_, it)| is_impaired(it)) {
-                let elections = elections.get_or_insert_with(|| self.topic(topic));
-                // Slow writes are better than a single copy. No writes are not.
-                let copies_min = if report.is_stalled(broker, partition) { 1 } else { 2 };
-                records.extend(
-                    elections
-                        .relieve(index, partition, broker.id, copies_min)
-                        .map(MetadataRecord::from),
-                );
-            }
-        }
+
+        let named = self.index.partitions_of([broker.id]);
+        let impaired = named.filter(|found| is_impaired(found.partition));
+        self.decide_each(impaired, &mut records, |elections, found| {
+            // Slow writes are better than a single copy. No writes are not.
+            let copies_min = if report.is_stalled(broker, found.partition) { 1 } else { 2 };
+            elections.relieve(found.index, found.partition, broker.id, copies_min)
+        });
         records
     }
 

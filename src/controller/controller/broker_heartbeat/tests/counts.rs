@@ -84,8 +84,8 @@ fn a_scan_is_repeated_when_another_broker_recovers() {
 }
 
 #[test]
-fn a_failover_and_a_restart_scan_a_fixed_number_of_times_and_change_only_that_brokers_partitions() {
-    for (brokers, partitions) in [(3, 20_000), (30, 20_000), (3, 200_000), (30, 200_000)] {
+fn a_failover_and_a_restart_look_only_at_that_brokers_partitions() {
+    for (brokers, partitions) in [(3, 2000), (30, 2000), (3, 20_000), (30, 20_000)] {
         let mut controller = cluster(brokers, partitions);
         let heartbeat = scanned_by(|| _ = controller.beat(2));
 
@@ -96,7 +96,18 @@ fn a_failover_and_a_restart_scan_a_fixed_number_of_times_and_change_only_that_br
         let restart = scanned_by(|| controller.start(2, 2));
 
         let partitions = partitions as usize;
-        assert_eq!((heartbeat, failover, restart), (0, partitions, 2 * partitions));
+        assert_eq!((heartbeat, failover, restart), (0, changed, 2 * changed));
         assert!(changed.abs_diff(3 * partitions / brokers as usize) <= partitions / 100);
+    }
+}
+
+#[test]
+fn the_first_heartbeats_of_a_term_look_at_each_replica_once() {
+    for brokers in [10, 100] {
+        let mut controller = cluster(brokers, 2000);
+        controller.begin_term();
+
+        let scanned = scanned_by(|| (1..=brokers).for_each(|id| _ = controller.beat(id)));
+        assert_eq!(scanned, 3 * 2000, "{brokers} brokers");
     }
 }
