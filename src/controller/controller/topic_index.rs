@@ -1,4 +1,4 @@
-//! Finds the partitions of a broker without a scan of all topics. Pure.
+//! Finds the partitions of a broker, and topics with like names, without a scan of all topics. Pure.
 //!
 //! Each broker that starts, stops or first reaches a new controller needs a decision about its own
 //! partitions. After a failover or an outage all brokers do so at once, and a scan for each would
@@ -21,6 +21,17 @@ pub struct TopicIndex {
     topics: CowMap<TopicId, Arc<Topic>>,
     /// The partitions that name each broker. No set is empty.
     by_broker: BTreeMap<NodeId, BTreeSet<TopicIdPartition>>,
+    /// The topics that have `.` or `_` in their names.
+    by_flat_name: BTreeSet<FlatName>,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct FlatName {
+    /// The name with `_` for each `.`.
+    flat: String,
+    name: Arc<str>,
+    /// One step of `follow` may see a name come with a new id before it goes with the old one.
+    id: TopicId,
 }
 
 /// A partition, with its place in the image.
@@ -75,6 +86,13 @@ impl TopicIndex {
         })
     }
 
+    /// The first topic whose name differs from `name` at most in `.` and `_`, if it has either.
+    pub(super) fn find_alike(&self, name: &str) -> Option<&str> {
+        let start = FlatName { flat: flatten(name)?, name: "".into(), id: TopicId::ZERO };
+        let first = self.by_flat_name.range(&start..).next()?;
+        (first.flat == start.flat).then_some(&first.name)
+    }
+
     fn on_topic(
         &mut self,
         id: TopicId,
@@ -82,6 +100,13 @@ impl TopicIndex {
         is: Option<&Topic>,
         additions: &mut Additions,
     ) {
+        if was.map(|topic| &topic.name) != is.map(|topic| &topic.name) {
+            if let Some(removed) = was.and_then(FlatName::of) {
+                self.by_flat_name.remove(&removed);
+            }
+            self.by_flat_name.extend(is.and_then(FlatName::of));
+        }
+
         let none = CowMap::default();
         let [old, new] = [was, is].map(|topic| topic.map_or(&none, |topic| &topic.partitions));
 
@@ -107,6 +132,17 @@ impl TopicIndex {
             self.by_broker.remove(&broker);
         }
     }
+}
+
+impl FlatName {
+    fn of(topic: &Topic) -> Option<FlatName> {
+        Some(FlatName { flat: flatten(&topic.name)?, name: topic.name.clone(), id: topic.id })
+    }
+}
+
+/// `None` for a name without `.` and `_`, which is like no other.
+fn flatten(name: &str) -> Option<String> {
+    name.contains(['.', '_']).then(|| name.replace('.', "_"))
 }
 
 /// All partitions, in the order of the image.

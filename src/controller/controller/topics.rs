@@ -27,7 +27,7 @@ use crate::controller::cordon;
 use crate::controller::partitions::{self, PartitionAssignment};
 use crate::controller::placement::ReplicaPlacer;
 use crate::controller::request::{self, ControllerError, ControllerRequest, ControllerResult};
-use crate::metadata::image::{ConfigResource, MetadataImage};
+use crate::metadata::image::ConfigResource;
 use crate::metadata::topic::NAME_LEN_MAX;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::MetadataRecord;
@@ -140,17 +140,6 @@ fn check_size(context: &Context<'_>, request: &CreateTopicsRequest) -> Result<()
     Ok(())
 }
 
-/// An existing topic whose name differs only in `.` and `_`: their metrics would have the same
-/// name.
-fn find_colliding_topic<'a>(image: &'a MetadataImage, name: &str) -> Option<&'a str> {
-    if !name.contains(['.', '_']) {
-        return None;
-    }
-    let flat = |c: u8| if c == b'.' { b'_' } else { c };
-    let alike = |other: &str| other.bytes().map(flat).eq(name.bytes().map(flat));
-    image.topic_ids.keys().map(|other| &**other).find(|other| alike(other))
-}
-
 /// Kafka's rules for topic names, with its messages.
 pub fn check_name(name: &str) -> Result<(), ApiError> {
     let legal = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
@@ -186,7 +175,8 @@ fn create_one(context: &mut Context<'_>, topic: &CreatableTopic) -> Result<Creat
         let message = format!("Topic '{}' already exists.", topic.name);
         return Err(ApiError::new(ErrorCode::TopicAlreadyExists, message));
     }
-    if let Some(existing) = find_colliding_topic(context.image, &topic.name) {
+    // The metrics of two topics that differ only in `.` and `_` would have the same name.
+    if let Some(existing) = context.index.find_alike(&topic.name) {
         let message = format!("Topic '{}' collides with existing topic: {existing}", topic.name);
         return Err(ApiError::new(ErrorCode::InvalidTopicException, message));
     }

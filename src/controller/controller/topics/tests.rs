@@ -8,7 +8,7 @@ use crate::protocol::messages::create_partitions_request::{
 use crate::protocol::messages::create_topics_request::{
     CreatableReplicaAssignment, CreatableTopicConfig,
 };
-use crate::types::{DirectoryId, NodeId, TopicId};
+use crate::types::{DirectoryId, NodeId, TopicId, steps};
 
 fn topic(name: &str, num_partitions: i32, replication_factor: i16) -> CreatableTopic {
     let name = Text::new(name);
@@ -375,4 +375,31 @@ fn replicas_lie_on_different_brokers_and_begin_in_sync_where_they_serve() {
     );
     assert_eq!(grown(&mut controller, &[("wide", 5, None)])[0].0, 0);
     assert_eq!(controller.partition("wide", 4).replicas.len(), 3);
+}
+
+#[test]
+fn a_name_collides_only_while_the_other_topic_exists() {
+    let mut controller = TestController::with_broker();
+    controller.create("a.b", &[&[1]]);
+    assert_eq!(error(&mut controller, topic("a_b", 1, 1)).0, 17);
+    assert_eq!(error(&mut controller, topic("a_", 1, 1)).0, 0);
+
+    let topic_id = controller.topic("a.b").id;
+    controller.apply(&[RemoveTopicRecord { topic_id }.into()]);
+    assert_eq!(error(&mut controller, topic("a_b", 1, 1)).0, 0);
+}
+
+#[test]
+fn a_name_with_dots_is_not_compared_with_all_others() {
+    let steps_beside = |existing: usize| {
+        let dotted = |prefix: &str, count| {
+            request((0..count).map(|n| topic(&format!("{prefix}.{n}"), 1, 1)).collect())
+        };
+        let mut controller = TestController::with_broker();
+        controller.handle(&dotted("old", existing));
+
+        controller.with_context(|context| steps::measure(|| _ = dotted("new", 10).decide(context)))
+    };
+
+    assert_eq!(steps_beside(200), steps_beside(20));
 }
