@@ -6,6 +6,7 @@
 //! A resource gets all its changes or none. Only the overrides in the request are checked: an
 //! invalid value that is already in the metadata stays as it is.
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
 use crate::config::alter::{self, Changes, ListEdit, ResourceType, edit_list};
@@ -39,7 +40,7 @@ use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
 use crate::protocol::wire::{STRING_BYTES_MAX, Text};
 use crate::security::acl::Operation;
 use crate::types::NodeId;
-use crate::types::cold::ColdCollect;
+use crate::types::cold::{ColdCollect, ColdSort};
 
 #[cfg(test)]
 mod tests;
@@ -63,10 +64,11 @@ impl ControllerRequest for IncrementalAlterConfigsRequest {
         let keys = self.resources.iter().map(|r| (r.resource_type, r.resource_name.as_str()));
         let repeated = repeated(keys);
         let (mut records, mut responses) = (Vec::new(), Vec::new());
+        let elr_search = ElrSearch { image: context.image, of_cluster: OnceCell::new() };
         for resource in &self.resources {
             let is_repeated =
                 repeated.contains(&(resource.resource_type, resource.resource_name.as_str()));
-            let altered = alter_one(context, resource, is_repeated);
+            let altered = alter_one(context, resource, is_repeated, &elr_search);
             responses.push(result(resource, altered.as_ref().err()));
             records.extend(altered.unwrap_or_default());
         }
@@ -111,13 +113,14 @@ fn text_bytes(records: &[MetadataRecord]) -> usize {
 /// (docs/decisions/0027). After `flush.messages` a new leader epoch keeps it from acknowledging records. After
 /// `min.insync.replicas` a new partition epoch keeps a leader from shrinking its in-sync set.
 fn new_epochs(image: &MetadataImage, records: &[MetadataRecord]) -> Vec<MetadataRecord> {
-    let changes_flush =
-        changes_option(image, records, FLUSH_MESSAGES, "log.flush.interval.messages");
-    let changes_isr_min = changes_option(image, records, MIN_INSYNC_REPLICAS, MIN_INSYNC_REPLICAS);
+    let flush = OptionChange::of(records, FLUSH_MESSAGES, "log.flush.interval.messages");
+    let isr_min = OptionChange::of(records, MIN_INSYNC_REPLICAS, MIN_INSYNC_REPLICAS);
+    let named = flush.named.union(&isr_min.named).copied();
+
     let mut epochs = Vec::new();
-    for topic in image.topics.values() {
-        let is_new_leader = changes_flush(&topic.name);
-        let is_new_minimum = image.elr_enabled() && changes_isr_min(&topic.name);
+    for topic in select_topics(image, named, flush.is_default || isr_min.is_default) {
+        let is_new_leader = flush.concerns(image, &topic.name);
+        let is_new_minimum = image.elr_enabled() && isr_min.concerns(image, &topic.name);
         if !is_new_leader && !is_new_minimum {
             continue;
         }
@@ -147,9 +150,7 @@ fn restored_candidates(image: &MetadataImage, records: &[MetadataRecord]) -> Vec
         .cold_collect();
     let ids = |nodes: &[NodeId]| Some(nodes.iter().map(|node| node.0).collect());
     let mut restored = Vec::new();
-    for topic in
-        image.topics.values().filter(|it| cleared.contains("") || cleared.contains(&*it.name))
-    {
+    for topic in select_topics(image, cleared.iter().copied(), cleared.contains("")) {
         for (&partition_id, partition) in
             topic.partitions.iter().filter(|(_, it)| it.leader.is_none())
         {
@@ -166,26 +167,50 @@ fn restored_candidates(image: &MetadataImage, records: &[MetadataRecord]) -> Vec
     restored
 }
 
-/// Tells for a topic whether `records` may change its `option`, which brokers call `default`.
-fn changes_option<'a>(
+/// The topics with these distinct `names`, or all topics, in the order of their ids.
+fn select_topics<'a, 'n>(
     image: &'a MetadataImage,
-    records: &'a [MetadataRecord],
-    option: &'a str,
-    default: &str,
-) -> impl Fn(&str) -> bool + 'a {
-    let (mut named, mut is_default) = (BTreeSet::new(), false);
-    for record in records {
-        let MetadataRecord::Config(config) = record else { continue };
-        match (config.resource_type, config.name.as_str()) {
-            (ConfigResource::TOPIC, name) if name == option => {
-                named.insert(config.resource_name.as_str());
-            }
-            (ConfigResource::BROKER, name) if name == default => is_default = true,
-            _ => {}
-        }
+    names: impl Iterator<Item = &'n str>,
+    selects_all: bool,
+) -> Vec<&'a Topic> {
+    if selects_all {
+        return image.topics.values().map(|topic| &**topic).collect();
     }
-    move |topic| {
-        named.contains(topic) || (is_default && image.topic_config(topic, option).is_none())
+
+    let mut topics: Vec<&Topic> = names.filter_map(|name| Some(&**image.topic(name)?)).collect();
+    topics.cold_sort_by_key(|topic| topic.id);
+    topics
+}
+
+/// Where the records of a decision may change one option of topics.
+struct OptionChange<'a> {
+    option: &'a str,
+    /// The topics whose own value changes.
+    named: BTreeSet<&'a str>,
+    /// Whether the default of any broker changes.
+    is_default: bool,
+}
+
+impl<'a> OptionChange<'a> {
+    /// `default` is the name that brokers have for `option`.
+    fn of(records: &'a [MetadataRecord], option: &'a str, default: &str) -> OptionChange<'a> {
+        let mut change = OptionChange { option, named: BTreeSet::new(), is_default: false };
+        for record in records {
+            let MetadataRecord::Config(config) = record else { continue };
+            match (config.resource_type, config.name.as_str()) {
+                (ConfigResource::TOPIC, name) if name == option => {
+                    change.named.insert(config.resource_name.as_str());
+                }
+                (ConfigResource::BROKER, name) if name == default => change.is_default = true,
+                _ => {}
+            }
+        }
+        change
+    }
+
+    fn concerns(&self, image: &MetadataImage, topic: &str) -> bool {
+        self.named.contains(topic)
+            || (self.is_default && image.topic_config(topic, self.option).is_none())
     }
 }
 
@@ -256,6 +281,7 @@ fn alter_one(
     context: &Context<'_>,
     request: &AlterConfigsResource,
     is_repeated: bool,
+    elr_search: &ElrSearch<'_>,
 ) -> Result<Vec<MetadataRecord>, ApiError> {
     let key = (request.resource_type, request.resource_name.as_str());
     context
@@ -269,7 +295,7 @@ fn alter_one(
     };
     let changes = changes(context, &resource, &request.configs, layers)?;
     check_changes(context, &resource, &changes, layers)?;
-    Ok(apply(context, &resource, changes))
+    Ok(apply(context, &resource, changes, elr_search))
 }
 
 fn repeated<'a>(keys: impl Iterator<Item = (i8, &'a str)>) -> BTreeSet<(i8, &'a str)> {
@@ -379,6 +405,7 @@ fn apply(
     context: &Context<'_>,
     resource: &ConfigResource,
     changes: Changes,
+    elr_search: &ElrSearch<'_>,
 ) -> Vec<MetadataRecord> {
     let current = context.image.stored_config(resource);
     let mut records: Vec<MetadataRecord> = Vec::new();
@@ -396,7 +423,7 @@ fn apply(
         };
         records.push(record.into());
     }
-    if elr_unsound && has_elr(context.image, resource) {
+    if elr_unsound && elr_search.has_elr(resource) {
         let of_topic = resource.kind == ConfigResource::TOPIC;
         let topic = if of_topic { &*resource.name } else { "" };
         records.push(ClearElrRecord { topic_name: Text::new(topic) }.into());
@@ -404,14 +431,27 @@ fn apply(
     records
 }
 
-/// Whether the resource has eligible leader replicas. With a smaller `min.insync.replicas` the high
-/// watermark may pass the end of such a replica, which is then incomplete.
-fn has_elr(image: &MetadataImage, resource: &ConfigResource) -> bool {
-    let of_topic = resource.kind == ConfigResource::TOPIC;
-    let mut topics = image.topics.values().filter(|topic| !of_topic || topic.name == resource.name);
-    topics.any(|topic| {
-        topic.partitions.values().any(|p| !p.elr.is_empty() || !p.last_known_elr.is_empty())
-    })
+/// Searches the resources of one request for eligible leader replicas. With a smaller
+/// `min.insync.replicas` the high watermark may pass the end of such a replica, which is then
+/// incomplete.
+struct ElrSearch<'a> {
+    image: &'a MetadataImage,
+    /// Whether any topic has some. A request may name all brokers, and each gets this answer.
+    of_cluster: OnceCell<bool>,
+}
+
+impl ElrSearch<'_> {
+    fn has_elr(&self, resource: &ConfigResource) -> bool {
+        let has_any = |topic: &Topic| {
+            let mut partitions = topic.partitions.values();
+            partitions.any(|known| !known.elr.is_empty() || !known.last_known_elr.is_empty())
+        };
+
+        if resource.kind == ConfigResource::TOPIC {
+            return self.image.topic(&resource.name).is_some_and(|topic| has_any(topic));
+        }
+        *self.of_cluster.get_or_init(|| self.image.topics.values().any(|topic| has_any(topic)))
+    }
 }
 
 /// `enable` is a new value of `remote.storage.enable`.

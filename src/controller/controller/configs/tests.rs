@@ -5,6 +5,7 @@ use crate::controller::testing::TestController;
 use crate::protocol::messages::alter_configs_request as replacing;
 use crate::protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
 use crate::protocol::messages::incremental_alter_configs_request::AlterConfigsResource;
+use crate::types::steps;
 
 const TOPIC: i8 = ConfigResource::TOPIC;
 const BROKER: i8 = ConfigResource::BROKER;
@@ -285,4 +286,20 @@ fn new_epochs_that_need_several_batches_are_one_transaction() {
     assert!(matches!(decide(TOPIC, "a", FLUSH_MESSAGES)[..], [Config(_), ..]));
     let of_all = decide(BROKER, "", "log.flush.interval.messages");
     assert!(matches!(of_all[..], [BeginTransaction(_), Config(_), .., EndTransaction(_)]));
+}
+
+#[test]
+fn a_change_of_a_topics_minimum_looks_at_no_other_topic() {
+    let steps_beside = |others: usize| {
+        let mut controller = controller();
+        (0..others).for_each(|n| controller.create(&format!("other-{n}"), &[&[1]]));
+        let change = [(MIN_INSYNC_REPLICAS, SET, Some("2"))];
+
+        let mut results = Vec::new();
+        let steps = steps::measure(|| results = alter(&mut controller, &[(TOPIC, "a", &change)]));
+        assert_eq!(results, [(0, String::new())]);
+        steps
+    };
+
+    assert_eq!(steps_beside(100), steps_beside(10));
 }
