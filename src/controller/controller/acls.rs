@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use self::filter_set::FilterSet;
 use crate::controller::api_error::ApiError;
 use crate::controller::context::Context;
 use crate::controller::request::{ControllerError, ControllerRequest, ControllerResult};
@@ -26,6 +27,8 @@ use crate::security::acl::{
     ResourceType,
 };
 use crate::types::Uuid;
+
+mod filter_set;
 
 /// Of the ACLs of one request. Other nodes must be able to fetch its batch.
 const TEXT_BYTES_MAX: usize = 4 << 20;
@@ -136,15 +139,22 @@ impl ControllerRequest for DeleteAclsRequest {
         if !context.has_authorizer {
             return ControllerResult::new(vec![], deletion_failed(self, &no_authorizer()));
         }
-        let (mut removed, mut matches) = (BTreeSet::new(), 0);
+
+        let mut filters = FilterSet::default();
         let mut filter_results = Vec::with_capacity(self.filters.len());
-        for filter in self.filters.iter().map(filter) {
+        for (position, filter) in self.filters.iter().map(filter).enumerate() {
             if filter.has_unknown_code() {
                 filter_results.push(filter_failed(&unknown_filter()));
-                continue;
+            } else {
+                filters.insert(position, &filter);
+                filter_results.push(DeleteAclsFilterResult::default());
             }
-            let mut matching_acls = Vec::new();
-            for (id, acl) in context.image.acls.iter().filter(|(_, acl)| filter.matches(acl)) {
+        }
+
+        let mut removed = BTreeSet::new();
+        let mut matches = 0;
+        for (id, acl) in context.image.acls.iter() {
+            for position in filters.selecting(acl) {
                 removed.insert(id);
                 matches += 1;
                 if removed.len() > BATCH_RECORDS_MAX || matches > MATCHES_MAX {
@@ -154,10 +164,10 @@ impl ControllerRequest for DeleteAclsRequest {
                     let error = ApiError::new(ErrorCode::InvalidRequest, message);
                     return ControllerResult::new(vec![], deletion_failed(self, &error));
                 }
-                matching_acls.push(matching(acl));
+                filter_results[position].matching_acls.push(matching(acl));
             }
-            filter_results.push(DeleteAclsFilterResult { matching_acls, ..Default::default() });
         }
+
         let records = removed.into_iter().map(|id| RemoveAccessControlEntryRecord { id }.into());
         let response = DeleteAclsResponse { throttle_time_ms: 0, filter_results };
         ControllerResult::new(records.collect(), response)
@@ -208,4 +218,46 @@ fn filter_failed(error: &ApiError) -> DeleteAclsFilterResult {
 fn deletion_failed(request: &DeleteAclsRequest, error: &ApiError) -> DeleteAclsResponse {
     let filter_results = vec![filter_failed(error); request.filters.len()];
     DeleteAclsResponse { throttle_time_ms: 0, filter_results }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::testing::TestController;
+    use crate::types::steps;
+
+    #[test]
+    fn a_deletion_reads_the_acls_once_for_all_of_its_filters() {
+        const ACLS: usize = 200;
+
+        let mut controller = TestController::with_broker();
+        let principal = |number: usize| format!("User:{number}");
+        for number in 0..ACLS {
+            let resource = (ResourceType::Topic, PatternType::Literal, "t");
+            let acl =
+                Acl::new((Permission::Allow, Operation::Read), resource, (&principal(number), "*"));
+            controller.image.acls.insert(Uuid((number as u128).to_be_bytes()), acl);
+        }
+        let of_principal = |number| DeleteAclsFilter {
+            resource_type_filter: ResourceType::Any.code(),
+            resource_name_filter: None,
+            pattern_type_filter: PatternType::Any.code(),
+            principal_filter: Some(principal(number).into()),
+            host_filter: None,
+            operation: Operation::Any.code(),
+            permission_type: Permission::Any.code(),
+        };
+        let request = DeleteAclsRequest { filters: (0..50).rev().map(of_principal).collect() };
+
+        let mut results = Vec::new();
+        let steps = controller.with_context(|context| {
+            steps::measure(|| results = request.decide(context).response.filter_results)
+        });
+
+        assert_eq!(steps, ACLS as u64);
+        for (filter, result) in request.filters.iter().zip(&results) {
+            let [deleted] = &result.matching_acls[..] else { panic!("each filter has one ACL") };
+            assert_eq!(Some(&deleted.principal), filter.principal_filter.as_ref());
+        }
+    }
 }
