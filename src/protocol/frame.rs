@@ -13,7 +13,7 @@ use super::wire::reader::Reader;
 use super::wire::writer::{Encoded, Writer};
 use super::wire::{DecodeError, EncodeError, Message, Request, Text};
 
-/// The largest request without records.
+/// The largest request without records or the assignments of a group.
 pub const REQUEST_BYTES_MAX: i32 = 8 << 20;
 
 /// The memory that decoding a request without records may take, for each of its bytes and in all. Ordinary

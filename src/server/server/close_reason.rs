@@ -8,6 +8,7 @@ use super::log_limiter::LogKey;
 use super::pending::Unfinished;
 use crate::api;
 use crate::protocol::api::ApiKey;
+use crate::protocol::frame::REQUEST_BYTES_MAX;
 
 #[derive(Debug, thiserror::Error)]
 pub enum CloseReason {
@@ -21,6 +22,10 @@ pub enum CloseReason {
     Shutdown,
     #[error("a frame of {size} bytes; 1 to {size_max} are allowed (socket.request.max.bytes)")]
     FrameSize { size: i32, size_max: i32 },
+    #[error(
+        "a frame of {size} bytes; only Produce and SyncGroup may have more than {REQUEST_BYTES_MAX}, and no option raises that: split the request"
+    )]
+    RequestSize { size: i32 },
     #[error("{0}")]
     Request(api::RequestError),
     #[error("idle for {} ms (connections.max.idle.ms)", .0.as_millis())]
@@ -87,7 +92,7 @@ impl CloseReason {
             CloseReason::SessionExpired => named("expired"),
             CloseReason::Revoked => named("revoked"),
             CloseReason::PeerClosedWithinFrame => named("within a frame"),
-            CloseReason::FrameSize { .. } => named("frame size"),
+            CloseReason::FrameSize { .. } | CloseReason::RequestSize { .. } => named("frame size"),
             CloseReason::ReadStalled(_) | CloseReason::WriteStalled(_) => named("stalled"),
             CloseReason::TooSlow(_) => named("too slow"),
             CloseReason::Request(refusal) => Some(refusal.log_key()),

@@ -61,8 +61,11 @@ impl IncomingFrame {
                 class = Class::Append;
             }
         }
-        if class != Class::Append && size > REQUEST_BYTES_MAX {
-            return Err(CloseReason::FrameSize { size, size_max: REQUEST_BYTES_MAX });
+        // The leader of a classic group sends the assignments of all members. Like records, they
+        // stay in the frame when it is decoded.
+        let has_assignments = i16::from_be_bytes(key) == ApiKey::SyncGroup.code();
+        if class != Class::Append && !has_assignments && size > REQUEST_BYTES_MAX {
+            return Err(CloseReason::RequestSize { size });
         }
         let (size, arrived) = (size as usize, buffer.len() - 4);
         let is_fetch = i16::from_be_bytes(key) == ApiKey::Fetch.code();
@@ -143,6 +146,21 @@ mod tests {
 
         assert_eq!(peek(mirror::MIRROR_MARK).ok(), Some(Class::Append));
         assert!(peek(b"\xff\xffqueue1").is_err());
+    }
+
+    #[test]
+    fn assignments_have_the_limit_of_records_and_each_refusal_names_its_limit() {
+        let refusal = |api: ApiKey, size: i32| {
+            let buffer = [&size.to_be_bytes()[..], &api.code().to_be_bytes()].concat();
+            IncomingFrame::peek(&buffer, 100 << 20, 0).err().map(|reason| reason.to_string())
+        };
+
+        assert_eq!(refusal(ApiKey::SyncGroup, 100 << 20), None);
+        let configured = refusal(ApiKey::SyncGroup, (100 << 20) + 1).unwrap();
+        assert!(configured.contains("socket.request.max.bytes"), "{configured}");
+
+        let fixed = refusal(ApiKey::JoinGroup, REQUEST_BYTES_MAX + 1).unwrap();
+        assert!(fixed.contains("8388608") && !fixed.contains("socket.request"), "{fixed}");
     }
 
     #[test]
