@@ -97,6 +97,7 @@ mod push_telemetry;
 mod refusals;
 mod remove_raft_voter;
 mod report;
+pub mod response_size;
 mod sasl;
 mod schemas;
 mod share_acknowledge;

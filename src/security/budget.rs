@@ -144,6 +144,8 @@ struct SharesState<T> {
 #[doc(hidden)]
 pub struct Threads {
     pub requests: Budget,
+    /// The expensive requests that wait for room for their responses, or have found it and run.
+    pub responses: Budget,
     pub logins: Budget,
     pub nodes: Budget,
     broker_handshakes: Budget,
@@ -261,6 +263,7 @@ impl Threads {
         let budget = || Budget::of_threads(cores);
         Threads {
             requests: budget(),
+            responses: budget(),
             logins: budget(),
             nodes: budget(),
             broker_handshakes: budget(),

@@ -258,7 +258,7 @@ apis! {
         each [Describe DelegationToken, DescribeTokens User], plain super::describe_delegation_token::handle;
     DeleteGroups 0..=3, 0..=3, Broker, Plain,
         each [Delete Group], plain super::delete_groups::handle;
-    ElectLeaders 0..=2, 0..=2, All, Plain,
+    ElectLeaders 0..=2, 0..=2, All, Listing,
         whole [Alter Cluster], controller ElectLeadersRequest;
     IncrementalAlterConfigs 0..=1, 0..=1, All, Plain,
         each [AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster],
@@ -285,7 +285,7 @@ apis! {
         each [Describe Cluster, Alter Cluster], plain super::describe_cluster::handle;
     UnregisterBroker 0..=0, 0..=0, All, Plain,
         whole [Alter Cluster], controller UnregisterBrokerRequest;
-    ListConfigResources 0..=1, 0..=1, Broker, Plain,
+    ListConfigResources 0..=1, 0..=1, Broker, Listing,
         whole [DescribeConfigs Cluster], plain super::list_config_resources::handle;
     DescribeProducers 0..=0, 0..=0, Broker, Listing,
         each [Read Topic], plain super::describe_producers::handle;

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWrite};
+use tokio::sync::oneshot;
 
 use self::request_permit::RequestPermit;
 use self::slices::Slice;
@@ -25,8 +26,9 @@ use super::close_reason::CloseReason;
 use super::handshake::Established;
 use super::incoming::IncomingFrame;
 use super::login::{Admission, Session};
-use super::memory::{MemoryPermit, Purpose, RequestMemory};
+use super::memory::{MemoryPermit, Purpose, RequestMemory, SMALL_BYTES_MAX};
 use super::wire::Wire;
+use crate::api::response_size::ResponseSize;
 use crate::api::table::Class;
 use crate::api::{self, ClientInfo, EncodedResponse, Response, Stage};
 use crate::config::listener::ListenerRole;
@@ -92,6 +94,9 @@ pub struct Connection {
     /// The peer has closed its sending half. It may still read responses.
     peer_finished: bool,
     in_flight: VecDeque<InFlight>,
+    /// Brings the memory that the request in flight has taken for its response. Such a request
+    /// overlaps with no other.
+    response_permit: Option<oneshot::Receiver<MemoryPermit>>,
     /// Taken for the answers that are being written.
     unsent_permits: Vec<MemoryPermit>,
     slice: Slice,
@@ -167,6 +172,7 @@ impl Connection {
             pending_permit: None,
             peer_finished: false,
             in_flight: VecDeque::new(),
+            response_permit: None,
             unsent_permits: Vec::new(),
             slice: Slice::default(),
         }
@@ -456,15 +462,18 @@ impl Connection {
 
     /// A Produce request appends here, before the next one is looked at.
     fn start(
-        &self,
+        &mut self,
         api: i16,
         frame: Bytes,
         incoming: IncomingFrame,
         permit: &RequestPermit,
     ) -> Stage {
         let (broker, client) = (self.shared.broker.clone(), self.client.clone());
+        let size = ResponseSize::of(&broker, api, &frame, SMALL_BYTES_MAX);
         match api::handle_with(broker, client, frame, permit.fetch_memory()) {
-            Stage::Submitted(response) => Stage::Submitted(self.schedule(api, incoming, response)),
+            Stage::Submitted(response) => {
+                Stage::Submitted(self.schedule(api, incoming, size, response))
+            }
             stage => stage,
         }
     }
@@ -520,10 +529,7 @@ impl Connection {
             self.client.throttle.mute(pause, self.shared.env.clock().now());
         }
         let in_files: u64 = response.file_slices.iter().map(|slice| slice.len).sum();
-        let in_memory = response.encoded.len - in_files;
-        if in_memory > RESPONSE_BYTES_UNCOUNTED {
-            self.unsent_permits.extend(self.memory.reserve_response(in_memory as usize));
-        }
+        self.charge_response(response.encoded.len - in_files);
         let mut file_slices = response.file_slices.into_iter();
         let (mut copied, mut in_parts) = (0, false);
         for piece in response.encoded.chunks {
@@ -558,6 +564,21 @@ impl Connection {
             self.shared.env.expect_more(&mut self.wire.writer, false);
         }
         Ok(())
+    }
+
+    /// Keeps the memory of a response until it is written, and takes what its request has not.
+    fn charge_response(&mut self, bytes: u64) {
+        let reserved = self.response_permit.take().and_then(|mut permit| permit.try_recv().ok());
+        if bytes <= RESPONSE_BYTES_UNCOUNTED {
+            return;
+        }
+
+        let missing =
+            (bytes as usize).saturating_sub(reserved.as_ref().map_or(0, MemoryPermit::bytes));
+        self.unsent_permits.extend(reserved);
+        if missing > 0 {
+            self.unsent_permits.extend(self.memory.reserve_response(missing));
+        }
     }
 
     /// Whether the next frame or a request in flight holds memory that passes `test`.

@@ -169,8 +169,13 @@ impl RequestMemory {
         part.try_take(part.units(bytes).min(part.available() as u32))
     }
 
-    /// No expensive request runs while unread responses fill their pool, because nobody knows the size of a response
-    /// before it is in memory.
+    /// Reserves `bytes` for a response that is not built yet, and waits for its turn.
+    pub async fn reserve_expected_response(&self, bytes: usize) -> MemoryPermit {
+        self.response.take(self.response.units(bytes)).await
+    }
+
+    /// No expensive request runs while unread responses fill their pool, because the size of most
+    /// responses is unknown before they are in memory.
     pub async fn wait_for_response_room(&self) {
         drop(self.response.take(1).await);
     }
@@ -291,6 +296,10 @@ impl MemoryPermit {
             share.permit.merge(more.permit);
         }
         held
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.common.permit.num_permits() * UNIT_BYTES
     }
 
     /// Whether others wait for memory of the same pool.

@@ -458,6 +458,7 @@ async fn a_consumer_that_stops_within_its_records_is_let_go_and_a_slow_one_is_no
 mod broker_tasks;
 mod cluster;
 mod compaction;
+mod large_responses;
 mod log_dirs;
 mod memory;
 mod private_protocols;

@@ -4,8 +4,11 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
 
+use tokio::sync::oneshot;
+
 use super::Connection;
 use crate::api::offloaded::poll_offloaded;
+use crate::api::response_size::ResponseSize;
 use crate::api::table::Class;
 use crate::api::{ClientInfo, Response, ResponseFuture};
 use crate::broker::Broker;
@@ -15,7 +18,7 @@ use crate::env::clock::Clock;
 use crate::protocol::api::ApiKey;
 use crate::security::acl::Operation;
 use crate::server::incoming::IncomingFrame;
-use crate::server::memory::RequestMemory;
+use crate::server::memory::{MemoryPermit, RequestMemory};
 
 struct Job {
     broker: Arc<Broker>,
@@ -27,9 +30,10 @@ struct Job {
 
 impl Connection {
     pub(super) fn schedule(
-        &self,
+        &mut self,
         api: i16,
         incoming: IncomingFrame,
+        size: ResponseSize,
         response: ResponseFuture,
     ) -> ResponseFuture {
         let job = || Job {
@@ -39,7 +43,13 @@ impl Connection {
             api,
             is_broker: self.is_broker,
         };
-        if incoming.is_expensive() {
+        if let ResponseSize::Large(bytes) = size {
+            let (reserved, receiver) = oneshot::channel();
+            let running = job().run_with_memory(bytes, reserved, response);
+            self.response_permit = Some(receiver);
+            return Box::pin(running);
+        }
+        if incoming.is_expensive() || size == ResponseSize::Unknown {
             return Box::pin(job().run_offloaded(response));
         }
         // Records have bounds of their own, and votes and heartbeats never wait for a turn.
@@ -76,16 +86,46 @@ impl Job {
         }
     }
 
+    /// A request waits for memory before it takes a thread, so that peers who read slowly keep no
+    /// thread from the records of producers. `Threads::responses` bounds how many requests have
+    /// found room and not filled it yet.
     async fn run_offloaded(self, response: ResponseFuture) -> Response {
         let threads = self.broker.threads();
-        let budget = if self.may_be_of_node() { &threads.nodes } else { &threads.requests };
+        let is_of_node = self.may_be_of_node();
         let spender = self.client.spender();
+
         let turn = || async {
-            let turn = budget.take(&spender).await;
+            // Nothing else uses the threads of nodes, so their places are their threads.
+            let places = if is_of_node { &threads.nodes } else { &threads.responses };
+            let place = places.take(&spender).await;
             self.memory.wait_for_response_room().await;
-            turn
+
+            let thread =
+                if is_of_node { None } else { Some(threads.requests.take(&spender).await) };
+            (place, thread)
         };
         poll_offloaded(self.broker.env(), turn, response).await
+    }
+
+    /// Builds a response of about `bytes` only when it has that memory, which goes to `reserved`.
+    async fn run_with_memory(
+        self,
+        bytes: usize,
+        reserved: oneshot::Sender<MemoryPermit>,
+        response: ResponseFuture,
+    ) -> Response {
+        let threads = self.broker.threads();
+        let spender = self.client.spender();
+
+        // The place keeps one peer from filling the queue of the pool.
+        let _place = threads.responses.take(&spender).await;
+        let permit = self.memory.reserve_expected_response(bytes).await;
+
+        let answer =
+            poll_offloaded(self.broker.env(), || threads.requests.take(&spender), response).await;
+        // The connection owns this future, so it is there to receive the permit.
+        let _ = reserved.send(permit);
+        answer
     }
 
     fn may_be_of_node(&self) -> bool {
