@@ -8,6 +8,7 @@ mod commands;
 mod console;
 mod kafka_tools;
 mod metrics;
+mod named_topics;
 mod queues;
 mod quotas;
 mod redrives;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Admin, Error, check};
 use crate::client::CallError;
+use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::describe_cluster_request::DescribeClusterRequest;
 use crate::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
 use crate::protocol::messages::metadata_response::{MetadataResponse, MetadataResponseTopic};
@@ -116,6 +117,16 @@ pub async fn metadata(admin: &Admin, names: Option<&[String]>) -> Result<Metadat
         topic.partitions.cold_sort_by_key(|partition| partition.partition_index);
     }
     Ok(response)
+}
+
+/// Whether a response for all topics would have this topic of a response for named ones.
+pub fn is_listed(topic: &MetadataResponseTopic) -> bool {
+    let absent = [
+        ErrorCode::UnknownTopicOrPartition,
+        ErrorCode::InvalidTopicException,
+        ErrorCode::TopicAuthorizationFailed,
+    ];
+    !absent.map(ErrorCode::code).contains(&topic.error_code)
 }
 
 pub(super) fn metadata_request(names: Option<&[String]>) -> MetadataRequest {

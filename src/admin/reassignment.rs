@@ -357,7 +357,7 @@ async fn partitions_of(
 /// The partitions that still exist, and are not seen where they should be.
 async fn undone(admin: &Admin, changes: &[Move]) -> Result<Vec<PartitionId>, Error> {
     let places = directories::Places::read(admin, changes).await;
-    let partitions = cluster::partitions(admin, None).await?;
+    let partitions = partitions_of(admin, &ids(changes)).await?;
 
     let is_undone = |change: &&Move| {
         layout::find(&partitions, &change.topic, change.partition)

@@ -82,7 +82,8 @@ type Options = BTreeMap<String, TopicOption>;
 
 pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failure> {
     let (wanted, what) = (file::read(&arguments.file)?, "nothing applied");
-    let all = cluster::partitions(&session.admin, None).await.or_fail(what)?;
+    let named = Vec::from_iter(wanted.keys().cloned());
+    let all = cluster::partitions(&session.admin, Some(&named)).await.or_fail(what)?;
     let existing: BTreeMap<&str, &[Partition]> =
         all.chunk_by(|a, b| a.topic == b.topic).map(|it| (it[0].topic.as_str(), it)).cold_collect();
     let names = wanted.keys().map(String::as_str).filter(|name| existing.contains_key(name));

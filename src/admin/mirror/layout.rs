@@ -128,14 +128,16 @@ impl Topics {
         step: Step,
         names: &Patterns,
     ) -> Result<Topics, Failed> {
-        let metadata = cluster::metadata(admin, None).await.map_err(|error| step.failed(error))?;
+        let are_plain = names.0.iter().all(|pattern| !pattern.contains('*'));
+        let metadata = cluster::metadata(admin, are_plain.then_some(&names.0)).await;
+        let metadata = metadata.map_err(|error| step.failed(error))?;
 
         let mut by_name = BTreeMap::new();
         for topic in &metadata.topics {
             // Each cluster has its own topics with these names.
             let name = topic.name.as_deref().unwrap_or_default();
             let is_own = topic.is_internal || name.starts_with("__") || name == schemas::TOPIC;
-            if !is_own && names.selects(name) {
+            if !is_own && names.selects(name) && cluster::is_listed(topic) {
                 by_name.insert(name.to_owned(), Topic::read(topic));
             }
         }

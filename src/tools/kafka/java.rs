@@ -49,6 +49,14 @@ pub fn topic_list(text: &str) -> Result<Regex, Error> {
     pattern(text.replace(',', "|").replace(' ', "").trim_matches(['"', '\'']))
 }
 
+/// The names in a `topic_list`, if it can match no others. A dot matches any character.
+pub fn plain_names(text: &str) -> Option<Vec<String>> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
+    let is_name = |name: &str| !name.is_empty() && name.chars().all(is_plain);
+
+    text.split(',').map(|name| is_name(name).then(|| name.to_owned())).collect()
+}
+
 /// The last line of the error. The others draw the pattern.
 pub fn regex_problem(error: &regex::Error) -> String {
     let text = error.to_string();

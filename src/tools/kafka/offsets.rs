@@ -124,7 +124,8 @@ impl Arguments {
 
     async fn select(&self, admin: &Admin) -> Result<Vec<Partition>, Error> {
         let pattern = java::topic_list(self.topic.as_deref().unwrap_or(".*"))?;
-        let mut topics = cluster::metadata(admin, None).await?.topics;
+        let names = self.topic.as_deref().and_then(java::plain_names);
+        let mut topics = cluster::metadata(admin, names.as_deref()).await?.topics;
         topics.retain(|topic| !(self.exclude_internal_topics && topic.is_internal));
 
         let mut partitions = cluster::of_topics(&topics);

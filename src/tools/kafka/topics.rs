@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use clap::{ArgGroup, ArgMatches, Args};
+use ottla_admin::cluster;
 use ottla_admin::topics::{Creation, NewTopic};
 use ottla_base::types::TopicId;
 use ottla_base::types::cold::{ColdCollect, ColdSort};
@@ -163,14 +164,18 @@ impl Arguments {
     /// The topics that the flags select, sorted by name.
     async fn find(&self, client: &mut Brokers) -> Result<Vec<MetadataResponseTopic>, Error> {
         let pattern = self.topic.as_deref().map(java::topic_list).transpose()?;
-        let mut topics = client.retry(async |client| client.describe_topics(None).await).await?;
+        let by_name = self.topic.as_deref().filter(|_| self.wanted_id().is_none());
+        let names = by_name.and_then(java::plain_names);
+
+        let mut topics =
+            client.retry(async |client| client.describe_topics(names.as_deref()).await).await?;
         topics.retain(|topic| {
             let name = topic.name.as_deref().unwrap_or_default();
             let is_named = match self.wanted_id() {
                 Some(id) => topic.topic_id == id,
                 None => pattern.as_ref().is_none_or(|pattern| pattern.is_match(name)),
             };
-            is_named && !(self.exclude_internal && topic.is_internal)
+            is_named && cluster::is_listed(topic) && !(self.exclude_internal && topic.is_internal)
         });
         topics.cold_sort_by(|a, b| a.name.cmp(&b.name));
         Ok(topics)

@@ -42,7 +42,8 @@ pub async fn list(admin: &Admin) -> Result<(), Error> {
 pub async fn verify(admin: &Admin, wanted: &[Assignment]) -> Result<bool, Error> {
     let running = running_of(admin, wanted).await?;
     let moving: BTreeSet<PartitionId> = between_brokers(&running).map(Move::id).cold_collect();
-    let partitions = cluster::partitions(admin, None).await?;
+    let topics: BTreeSet<String> = wanted.iter().map(|entry| entry.topic.clone()).cold_collect();
+    let partitions = cluster::partitions(admin, Some(&Vec::from_iter(topics))).await?;
 
     report("Status of partition reassignment:")?;
     for entry in wanted {
