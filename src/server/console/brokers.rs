@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::cluster::Cluster;
 use super::page::{Page, Paging};
 use super::problem::{Outcome, check};
-use crate::admin::cluster::{PartitionId, partitions};
+use crate::admin::cluster::{Partition, PartitionId, partitions};
 use crate::admin::disks::LogDirs;
 use crate::admin::survey::Survey;
 use crate::admin::{Error, quorum};
@@ -118,7 +118,7 @@ pub(super) async fn sizes(cluster: &Cluster, ids: &[PartitionId]) -> Outcome<Log
 
 pub(super) async fn list(cluster: &Cluster) -> Outcome<Brokers> {
     let survey = survey(cluster).await?;
-    let all = partitions(&cluster.admin(), None).await?;
+    let loads = loads(&partitions(&cluster.admin(), None).await?);
     let mut disks = disks(cluster, &survey).await;
 
     let brokers = survey.brokers.iter().map(|broker| Broker {
@@ -129,8 +129,8 @@ pub(super) async fn list(cluster: &Cluster) -> Outcome<Brokers> {
             .unwrap_or_else(|| broker.address.clone()),
         rack: broker.rack.clone(),
         is_up: survey.is_up(broker.id),
-        leaders: all.iter().filter(|partition| partition.leader == Some(broker.id)).count(),
-        replicas: all.iter().filter(|partition| partition.replicas.contains(&broker.id)).count(),
+        leaders: loads.get(&broker.id).map_or(0, |load| load.leaders),
+        replicas: loads.get(&broker.id).map_or(0, |load| load.replicas),
         disks: disks.remove(&broker.id).unwrap_or_default(),
     });
     Ok(Brokers {
@@ -138,6 +138,26 @@ pub(super) async fn list(cluster: &Cluster) -> Outcome<Brokers> {
         quorum: quorum_of(&survey),
         warnings: cluster.warnings(),
     })
+}
+
+#[derive(Default)]
+struct Load {
+    leaders: usize,
+    replicas: usize,
+}
+
+/// By broker, from one pass over the partitions.
+fn loads(partitions: &[Partition]) -> BTreeMap<i32, Load> {
+    let mut loads: BTreeMap<i32, Load> = BTreeMap::new();
+    for partition in partitions {
+        if let Some(leader) = partition.leader {
+            loads.entry(leader).or_default().leaders += 1;
+        }
+        for &replica in &partition.replicas {
+            loads.entry(replica).or_default().replicas += 1;
+        }
+    }
+    loads
 }
 
 fn quorum_of(survey: &Survey) -> Option<Quorum> {
