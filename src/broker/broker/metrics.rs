@@ -97,7 +97,9 @@ pub fn write(broker: &Broker, gathered: &Gathered, history: &mut History, out: &
     broker.backup.write_metrics(out);
     groups::write_totals(&gathered.groups, out);
 
-    out.limit(broker.settings().config.metrics_series_max as usize);
+    let series_max = broker.settings().config.metrics_series_max as usize;
+    let series_end = out.series() + series_max;
+    out.limit(series_max);
     node::write_traffic(broker, &image, out);
     broker.tiering.write_metrics(out);
     broker.schemas().write_metrics(out);
@@ -107,7 +109,7 @@ pub fn write(broker: &Broker, gathered: &Gathered, history: &mut History, out: &
     broker.client_throttle.write_metrics(out, now);
     replicas::write(&replicas, out);
     if is_controller {
-        cluster::write(&image, out);
+        cluster::write(&image, series_end.saturating_sub(out.series()), out);
     }
     broker.telemetry.write_metrics(out, now);
 }

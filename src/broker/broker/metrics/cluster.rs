@@ -18,6 +18,15 @@ const FAMILIES: [Family; 5] = [
     ("leader", "The leader, or -1.", |it| it.serving_leader().map_or(-1, |id| id.0.into())),
 ];
 
+/// From this size on, `FAMILIES` take half of the default of `metrics.series.max`.
+const LARGE_CLUSTER_PARTITIONS: usize = 50_000;
+
+fn is_in_order(partition: &PartitionRegistration) -> bool {
+    partition.serving_leader().is_some()
+        && has_preferred_leader(partition)
+        && !is_under_replicated(partition)
+}
+
 fn has_preferred_leader(partition: &PartitionRegistration) -> bool {
     partition.leader == partition.replicas.first().copied()
 }
@@ -61,16 +70,76 @@ pub(super) fn write_totals(image: &MetadataImage, is_controller: bool, out: &mut
     }
 }
 
-pub(super) fn write(image: &MetadataImage, out: &mut Exposition) {
+/// `room` is the number of series that the scrape may still have. Where a large cluster does not
+/// fit, the partitions that are in order are left out, so that those in trouble have all series.
+pub(super) fn write(image: &MetadataImage, room: usize, out: &mut Exposition) {
+    let count = image.partition_count as usize;
+    let fits = image.topics.len() + count * FAMILIES.len() <= room;
+    let shows_all = fits || count < LARGE_CLUSTER_PARTITIONS;
+
     out.family("kafka_topic_partitions", Kind::Gauge, "The partitions of a topic.");
     let mut partitions = Vec::new();
     for topic in image.topics.values() {
         out.sample(&Labels::new().with("topic", &topic.name), topic.partition_count());
-        let all = topic.partitions.iter();
-        partitions.extend(all.map(|(&index, it)| (partition_labels(&topic.name, index), it)));
+        let shown =
+            topic.partitions.iter().filter(|(_, partition)| shows_all || !is_in_order(partition));
+        partitions.extend(shown.map(|(&index, it)| (partition_labels(&topic.name, index), it)));
     }
     for (name, help, value) in FAMILIES {
         out.family(&format!("kafka_topic_partition_{name}"), Kind::Gauge, help);
         partitions.iter().for_each(|(labels, partition)| out.sample(labels, value(partition)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::metadata::topic::Topic;
+    use crate::types::{NodeId, TopicId};
+
+    /// Only partition 7 lacks a replica.
+    fn large_cluster() -> MetadataImage {
+        let replicas = vec![NodeId(1), NodeId(2)];
+        let whole = Arc::new(PartitionRegistration {
+            isr: replicas.clone(),
+            leader: Some(NodeId(1)),
+            replicas,
+            ..PartitionRegistration::default()
+        });
+        let lacking = PartitionRegistration { isr: vec![NodeId(1)], ..(*whole).clone() };
+
+        let partitions = (0..LARGE_CLUSTER_PARTITIONS as i32).map(|index| (index, whole.clone()));
+        let mut topic =
+            Topic { id: TopicId::ZERO, name: "t".into(), partitions: partitions.collect() };
+        topic.set_partition(7, lacking);
+
+        let partition_count = LARGE_CLUSTER_PARTITIONS as u64;
+        let mut image = MetadataImage { partition_count, ..MetadataImage::default() };
+        image.topics.insert(topic.id, Arc::new(topic));
+        image
+    }
+
+    #[test]
+    fn a_large_cluster_that_does_not_fit_has_all_series_of_its_partitions_in_trouble() {
+        let image = large_cluster();
+        let scrape = |room| {
+            let mut out = Exposition::with_capacity(0);
+            out.limit(room);
+            write(&image, room, &mut out);
+            out
+        };
+        let all = 1 + FAMILIES.len() * LARGE_CLUSTER_PARTITIONS;
+
+        assert_eq!(scrape(all).series(), all);
+
+        let out = scrape(all - 1);
+        assert_eq!((out.series(), out.dropped()), (1 + FAMILIES.len(), 0));
+        let text = String::from_utf8(out.finish()).unwrap();
+        assert!(
+            text.contains(r#"under_replicated_partition{topic="t",partition="7"} 1"#),
+            "{text}"
+        );
     }
 }
