@@ -23,6 +23,8 @@ pub mod driver;
 pub mod elect_leaders;
 pub mod elections;
 pub mod features;
+#[cfg(test)]
+mod growth;
 pub mod handle;
 pub mod heartbeat_connections;
 pub mod heartbeat_scans;
