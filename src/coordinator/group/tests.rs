@@ -206,6 +206,12 @@ impl World {
         self.on_event(|groups, ctx| groups.on_commit(&request, 9, ctx))
     }
 
+    fn run_jobs(&mut self) {
+        for job in self.on_event(Groups::take_jobs) {
+            self.on_event(|groups, ctx| groups.on_job_finished(job.run(), ctx));
+        }
+    }
+
     /// A stable group of one member.
     fn settle_one(&mut self) -> JoinGroupResponse {
         let first = self.begin_join(join("", "topic"), 3);

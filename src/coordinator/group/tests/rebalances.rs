@@ -286,3 +286,22 @@ fn a_group_that_became_empty_while_the_log_refused_records_is_stored_later() {
     world.pass(1000);
     assert_eq!(world.fail_over().state(), State::Empty);
 }
+
+#[test]
+fn a_thousand_members_settle() {
+    let mut world = World::new();
+    let joins = Vec::from_iter((0..1000).map(|_| world.begin_join(join("", "topic"), 3)));
+    world.pass(10_000);
+    let members = Vec::from_iter(joins.into_iter().map(|request| world.joined(request)));
+
+    let assigned =
+        Vec::from_iter(members.iter().map(|member| (&member.member_id, &*member.member_id)));
+    let syncs = Vec::from_iter(members.iter().map(|member| {
+        world.begin_sync(member, if member.members.is_empty() { &[] } else { &assigned })
+    }));
+
+    for (member, sync) in members.iter().zip(syncs) {
+        assert_eq!(world.synced(sync).unwrap(), member.member_id.as_bytes());
+    }
+    assert_eq!(world.state(), State::Stable);
+}

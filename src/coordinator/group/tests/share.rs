@@ -109,3 +109,39 @@ fn the_next_coordinator_finishes_a_deletion_before_it_initializes_again() {
     assert_eq!((deletion.delete, deletion.initialize.len()), ([(A, 2)].into(), 0));
     assert_eq!(succeed(world).initialize.len(), 2);
 }
+
+#[test]
+fn a_thousand_members_settle() {
+    let mut config = CONFIG;
+    config.share.size_max = 1000;
+    let world = &mut World::load(Memory::default(), 0, config);
+    let image = image(&[("a", A, 100)]);
+    let mut members = Vec::from_iter((0..1000).map(|number| ShareGroupHeartbeatRequest {
+        group_id: "g".into(),
+        member_id: format!("m{number}").into(),
+        subscribed_topic_names: Some(vec!["a".into()]),
+        ..Default::default()
+    }));
+
+    let mut held = vec![0; members.len()];
+    for _ in 0..5 {
+        for (member, held) in members.iter_mut().zip(&mut held) {
+            let response = world
+                .on_event(|groups, ctx| groups.on_share_heartbeat(member, &client(), &image, ctx))
+                .unwrap();
+            member.member_epoch = response.member_epoch;
+            if let Some(assignment) = response.assignment {
+                *held =
+                    assignment.topic_partitions.iter().map(|topic| topic.partitions.len()).sum();
+            }
+        }
+        for change in world.on_event(Groups::take_state_changes) {
+            finish(world, &change, &StateOutcome::default());
+        }
+        world.run_jobs();
+        world.pass(3000);
+    }
+
+    assert_eq!(held, [1; 1000]);
+    assert!(members.iter().all(|member| member.member_epoch == members[0].member_epoch));
+}

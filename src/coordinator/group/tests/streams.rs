@@ -42,11 +42,18 @@ fn member(id: &'static str, process: &'static str) -> Request {
 /// Makes the member's next request of this one.
 fn beat(world: &mut World, member: &mut Request, sizes: Sizes) -> Result<Response, ErrorCode> {
     let topics = [("in", TopicId([1; 16]), sizes[0]), ("log", TopicId([2; 16]), sizes[1])];
-    let (image, client) =
-        (image(&Vec::from_iter(topics.into_iter().filter(|it| it.2 > 0))), client());
+    beat_in(world, member, &image(&Vec::from_iter(topics.into_iter().filter(|it| it.2 > 0))))
+}
+
+fn beat_in(
+    world: &mut World,
+    member: &mut Request,
+    image: &Arc<MetadataImage>,
+) -> Result<Response, ErrorCode> {
+    let client = client();
     let heartbeat =
         Heartbeat::new(member, member.topology.as_ref().map(Topology::from_request), &client, &[])?;
-    let response = world.on_event(|it, ctx| it.on_streams_heartbeat(&heartbeat, &image, ctx))?;
+    let response = world.on_event(|it, ctx| it.on_streams_heartbeat(&heartbeat, image, ctx))?;
     (member.member_epoch, member.topology) = (response.member_epoch, None);
     for (own, new) in [
         (&mut member.active_tasks, &response.active_tasks),
@@ -187,4 +194,26 @@ fn a_shutdown_ends_when_its_members_have_left_although_some_are_back_already() {
     };
     assert!(must_stop_after_restart(&mut members[0], static_member("c", "p")));
     assert!(!must_stop_after_restart(&mut members[1], static_member("d", "q")));
+}
+
+#[test]
+fn a_thousand_members_settle() {
+    let mut config = CONFIG;
+    config.streams.membership.size_max = 1000;
+    let world = &mut World::load(Memory::default(), 0, config);
+    let image = image(&[("in", TopicId([1; 16]), 1000), ("log", TopicId([2; 16]), 1000)]);
+    let mut members = Vec::from_iter((0..1000).map(|number| Request {
+        member_id: format!("m{number}").into(),
+        process_id: Some(format!("p{number}").into()),
+        ..member("", "")
+    }));
+
+    for _ in 0..5 {
+        members.iter_mut().for_each(|member| drop(beat_in(world, member, &image).unwrap()));
+        world.run_jobs();
+        world.pass(3000);
+    }
+
+    assert_eq!(state(world), "Stable");
+    assert!(members.iter().all(|member| counts(member)[0] == 1));
 }

@@ -172,3 +172,16 @@ fn an_empty_group_keeps_nothing_of_the_image_of_its_last_heartbeat() {
     assert_eq!(world.state(), "Empty");
     assert_eq!((topic.strong_count(), name.strong_count()), (0, 0));
 }
+
+#[test]
+fn a_thousand_members_settle() {
+    let membership = MembershipConfig { size_max: 1000, ..MEMBERSHIP };
+    let mut world =
+        World::new(GroupConfig { consumer: ConsumerConfig { membership, ..CONSUMERS }, ..CONFIG });
+    world.image = image(&[("a", A, 2000)]);
+    let mut members = Vec::from_iter((0..1000).map(|n| Consumer::new(&format!("m{n}"), &["a"])));
+
+    world.settle(&mut members);
+
+    assert!(members.iter().all(|member| member.held.len() == 2));
+}
