@@ -13,8 +13,8 @@ use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::MetadataRecord;
 use crate::protocol::messages::config_record::ConfigRecord;
 use crate::protocol::wire::Text;
-use crate::types::NodeId;
 use crate::types::cold::ColdCollect;
+use crate::types::{NodeId, steps};
 
 pub(super) fn cordoned_brokers(context: &Context<'_>) -> BTreeSet<NodeId> {
     let brokers = context.image.brokers.values();
@@ -34,6 +34,8 @@ pub(super) fn lift(image: &MetadataImage, broker: NodeId) -> Option<MetadataReco
 }
 
 fn is_cordoned(context: &Context<'_>, broker: &BrokerRegistration) -> bool {
+    steps::count();
+
     let recorded = broker.cordoned_directories.as_deref().unwrap_or_default();
     let is_recorded =
         !recorded.is_empty() && broker.directories.iter().all(|id| recorded.contains(id));

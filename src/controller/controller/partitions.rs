@@ -41,11 +41,17 @@ impl ControllerRequest for CreatePartitionsRequest {
     fn decide(&self, context: &mut Context<'_>) -> ControllerResult<CreatePartitionsResponse> {
         let mut records = Vec::new();
         let mut response = CreatePartitionsResponse::default();
+        let cordoned = cordon::cordoned_brokers(context);
         for (topic, repeated) in distinct_topics(&self.topics) {
             let added = if repeated {
                 Err(ApiError::new(ErrorCode::InvalidRequest, "Duplicate topic name."))
             } else {
-                create_one(context, topic, BATCH_RECORDS_MAX.saturating_sub(records.len()))
+                create_one(
+                    context,
+                    topic,
+                    &cordoned,
+                    BATCH_RECORDS_MAX.saturating_sub(records.len()),
+                )
             };
             let result = match added {
                 Ok(added) => {
@@ -94,6 +100,7 @@ fn distinct_topics(topics: &[CreatePartitionsTopic]) -> Vec<(&CreatePartitionsTo
 fn create_one(
     context: &mut Context<'_>,
     requested: &CreatePartitionsTopic,
+    cordoned: &BTreeSet<NodeId>,
     room: usize,
 ) -> Result<Vec<MetadataRecord>, ApiError> {
     let allowed = context.access.check_topic(Operation::Alter, &requested.name);
@@ -138,11 +145,7 @@ fn create_one(
             (has..).zip(by_hand).map(check).collect::<Result<_, _>>()?
         }
         None => {
-            let mut placer = ReplicaPlacer::without(
-                &cordon::cordoned_brokers(context),
-                context.image,
-                context.rng,
-            );
+            let mut placer = ReplicaPlacer::without(cordoned, context.image, context.rng);
             let place = |_| place_replicas(&mut placer, context.image, replication_factor as i16);
             (0..additional).map(place).collect::<Result<_, _>>()?
         }

@@ -44,8 +44,8 @@ use crate::protocol::messages::remove_topic_record::RemoveTopicRecord;
 use crate::protocol::messages::topic_record::TopicRecord;
 use crate::protocol::wire::Text;
 use crate::security::acl::Operation;
-use crate::types::TopicId;
 use crate::types::cold::{ColdCollect, ColdSort};
+use crate::types::{NodeId, TopicId};
 
 #[cfg(test)]
 mod tests;
@@ -68,11 +68,12 @@ impl ControllerRequest for CreateTopicsRequest {
         }
         let mut records = Vec::new();
         let mut response = CreateTopicsResponse::default();
+        let cordoned = cordon::cordoned_brokers(context);
         for (topic, repeated) in distinct_topics(&self.topics) {
             let created = if repeated {
                 Err(ApiError::new(ErrorCode::InvalidRequest, "Duplicate topic name."))
             } else {
-                create_one(context, topic)
+                create_one(context, topic, &cordoned)
             };
             let result = match created {
                 Ok((topic_records, result)) => {
@@ -161,7 +162,11 @@ pub fn check_name(name: &str) -> Result<(), ApiError> {
 
 type Created = (Vec<MetadataRecord>, CreatableTopicResult);
 
-fn create_one(context: &mut Context<'_>, topic: &CreatableTopic) -> Result<Created, ApiError> {
+fn create_one(
+    context: &mut Context<'_>,
+    topic: &CreatableTopic,
+    cordoned: &BTreeSet<NodeId>,
+) -> Result<Created, ApiError> {
     if &*topic.name == METADATA_TOPIC {
         let message = format!("Creation of internal topic {METADATA_TOPIC} is prohibited.");
         return Err(ApiError::new(ErrorCode::InvalidRequest, message));
@@ -182,7 +187,7 @@ fn create_one(context: &mut Context<'_>, topic: &CreatableTopic) -> Result<Creat
     }
     let overrides = check_configs(topic, context.layers)?;
     super::configs::check_may_tier(context.image, &topic.name, overrides.get(TIERED))?;
-    let assignments = assign(context, topic)?;
+    let assignments = assign(context, topic, cordoned)?;
     super::schemas::check_options(context.image, &topic.name, assignments.len(), &overrides)?;
     super::mirrors::check_new_topic(context.image, &topic.name, &overrides)?;
     context.admit_mutations(assignments.len())?;
@@ -249,6 +254,7 @@ fn check_configs(
 fn assign(
     context: &mut Context<'_>,
     topic: &CreatableTopic,
+    cordoned: &BTreeSet<NodeId>,
 ) -> Result<Vec<PartitionAssignment>, ApiError> {
     if !topic.assignments.is_empty() {
         return validate_manual_assignments(context, topic);
@@ -270,8 +276,7 @@ fn assign(
         -1 => settings.default_replication_factor,
         factor => factor,
     };
-    let mut placer =
-        ReplicaPlacer::without(&cordon::cordoned_brokers(context), context.image, context.rng);
+    let mut placer = ReplicaPlacer::without(cordoned, context.image, context.rng);
     let place = |_| partitions::place_replicas(&mut placer, context.image, replication_factor);
     (0..count).map(place).collect()
 }

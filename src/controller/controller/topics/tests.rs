@@ -403,3 +403,14 @@ fn a_name_with_dots_is_not_compared_with_all_others() {
 
     assert_eq!(steps_beside(200), steps_beside(20));
 }
+
+#[test]
+fn a_request_asks_once_which_brokers_are_cordoned() {
+    let creation = request((0..10).map(|n| topic(&format!("t{n}"), 1, 1)).collect());
+    let steps_among = |brokers| {
+        let mut controller = TestController::with_brokers(brokers);
+        controller.with_context(|context| steps::measure(|| _ = creation.decide(context)))
+    };
+
+    assert_eq!(steps_among(30) - steps_among(3), 27);
+}
