@@ -44,8 +44,8 @@
 //!    new ones, `controller/sessions` when no heartbeat comes in time. That time is short if the
 //!    brokers that replicate with it do not hear it either (`peers/contacts`).
 //! 2. `controller/broker_heartbeat` fences the broker, and `controller/elections` looks at each of
-//!    its partitions. `controller/partition_change` elects the next leader among the in-sync
-//!    replicas.
+//!    its partitions, which `controller/topic_index` finds. `controller/partition_change` elects
+//!    the next leader among the in-sync replicas.
 //! 3. The records go the way of every change of metadata. On the new leader `partition/replica`
 //!    begins the new leader epoch. On the others `replication/replica_fetchers` fetches from the
 //!    new leader, and `partition/follower` truncates what that does not have.
