@@ -2,7 +2,8 @@
 //! last ones are appended.
 //!
 //! **Invariant.** A partition is fetched only on the connection, and in the leader epoch, in which
-//! its last batch was compared. After any error its position is looked for again.
+//! its last batch was compared. After any error its position is looked for again. A pause for a
+//! quota is no error, because the comparison would exceed the quota again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,9 +14,12 @@ use super::batches::{self, Chunk, Position, Response};
 use super::layout::Link;
 use super::position::{self, Located};
 use super::promotion::OpenTransaction;
-use super::requests::{self, Append, Fetch, PARTITION_BYTES_MAX, Results, Wanted};
+use super::requests::{
+    self, Answer, Append, Fetch, PARTITION_BYTES_MAX, QUOTA_PATIENCE, Results, Wanted,
+};
 use super::run::{Event, Mirror};
 use super::trouble::{Failed, Step, Stop, Trouble};
+use crate::client::fetch::LATEST;
 use crate::client::offsets::Isolation;
 use crate::env::erased::Boxed;
 use crate::protocol::messages::describe_producers_response::ProducerState;
@@ -72,7 +76,7 @@ struct Pending {
 struct Fetched {
     sent_at: Instant,
     keys: Vec<TopicIdPartition>,
-    results: Result<Results<PartitionData>, Failed>,
+    answer: Result<Answer, Failed>,
 }
 
 impl Link {
@@ -195,8 +199,8 @@ impl<'a> Copier<'a> {
         };
 
         let sent_at = self.copy().now();
-        let results = fetch.send(&self.source, self.node, &wanted).await;
-        Some(Fetched { sent_at, keys: ready.into_iter().map(|(_, key, _)| key).collect(), results })
+        let answer = fetch.send(&self.source, self.node, &wanted).await;
+        Some(Fetched { sent_at, keys: ready.into_iter().map(|(_, key, _)| key).collect(), answer })
     }
 
     fn on_appended(&mut self, pending: Pending, acks: Results<()>) {
@@ -211,19 +215,30 @@ impl<'a> Copier<'a> {
 
     async fn on_fetched(&mut self, fetched: Fetched) -> Pending {
         let mut pending = Pending::default();
-        let results = fetched.results.unwrap_or_else(|failed| {
-            self.on_connection_lost(&failed);
-            Vec::new()
-        });
         self.fetch_count += 1;
+        let answer = match fetched.answer {
+            Ok(answer) => answer,
+            Err(failed) if failed.is_throttled() => {
+                self.on_withheld(&fetched.keys, failed).await;
+                return pending;
+            }
+            Err(failed) => {
+                self.on_connection_lost(&failed);
+                return pending;
+            }
+        };
+        if answer.is_throttled {
+            self.mirror.on_throttled();
+        }
 
-        for (key, result) in fetched.keys.into_iter().zip(results) {
+        for (key, result) in fetched.keys.into_iter().zip(answer.results) {
             // The append before these batches may have failed meanwhile.
             let State::At(position) = self.cursors[&key].state else { continue };
             let chunk = match result {
                 Ok(data) => {
                     self.plan(&self.cursors[&key].link, position, &data, fetched.sent_at).await
                 }
+                Err(failed) if failed.is_throttled() => continue,
                 Err(failed) => Err(failed.into()),
             };
 
@@ -303,6 +318,26 @@ impl<'a> Copier<'a> {
         Ok(chunk)
     }
 
+    /// A quota has let nothing pass for a long time. The first batch of a response comes whole, and
+    /// may be larger than the quota ever allows. So its partition steps back for the others.
+    async fn on_withheld(&mut self, keys: &[TopicIdPartition], failed: Failed) {
+        self.copy().sleep(failed.muted_for).await;
+
+        let places = Vec::from_iter(keys.iter().map(|key| &self.cursors[key].link.source));
+        let all = Isolation::ReadUncommitted;
+        let ends = requests::offsets(&self.source, Step::ReadSource, &places, LATEST, all).await;
+        if let Some(Err(lost)) = ends.iter().find(|end| end.is_err()) {
+            return self.on_connection_lost(lost);
+        }
+
+        let is_behind = |key, end: &Result<i64, Failed>| match (self.cursors[key].state, end) {
+            (State::At(position), Ok(end)) => position.fetch_offset < *end,
+            _ => false,
+        };
+        let behind = keys.iter().zip(&ends).find(|(key, end)| is_behind(*key, end));
+        self.on_trouble(behind.map_or(keys[0], |(key, _)| *key), failed.into());
+    }
+
     fn on_connection_lost(&mut self, failed: &Failed) {
         let located =
             self.cursors.iter().filter(|(_, cursor)| matches!(cursor.state, State::At(_)));
@@ -312,11 +347,11 @@ impl<'a> Copier<'a> {
     }
 
     fn on_trouble(&mut self, key: TopicIdPartition, trouble: Trouble) {
-        let may_pass_soon = match &trouble {
-            Trouble::Failed(failed) => failed.is_transient() || failed.has_moved(),
-            Trouble::Stopped(_) => false,
+        let pause = match &trouble {
+            Trouble::Failed(failed) if failed.is_throttled() => QUOTA_PATIENCE,
+            Trouble::Failed(failed) if failed.is_transient() || failed.has_moved() => RETRY_SOON,
+            Trouble::Failed(_) | Trouble::Stopped(_) => RETRY_LATER,
         };
-        let pause = if may_pass_soon { RETRY_SOON } else { RETRY_LATER };
 
         self.set_state(key, State::Unknown { retry_at: self.copy().now().after(pause) });
         self.mirror.on_trouble(key, trouble);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::batches::{self, Position};
 use super::layout::Link;
 use super::requests::{self, Fetch, PARTITION_BYTES_MAX, Wanted};
-use super::trouble::{Step, Stop, Trouble};
+use super::trouble::{Failed, Step, Stop, Trouble};
 use crate::client::fetch::{EARLIEST, LATEST};
 use crate::client::offsets::Isolation;
 use crate::protocol::error::ErrorCode;
@@ -58,7 +58,7 @@ impl Bounds {
 pub(super) async fn locate(source: &Admin, copy: &Admin, links: &[&Link]) -> Vec<Located> {
     let mut all = bounds(source, copy, links).await;
 
-    let mut last_batches = BatchReader { step: Step::ReadCopy, waiting: BTreeMap::new() };
+    let mut last_batches = BatchReader::new(Step::ReadCopy);
     for (at, located) in all.iter().enumerate() {
         if let (Some(bounds), Ok(_)) = (located.bounds, &located.position)
             && bounds.copy_start < bounds.copy_end
@@ -106,7 +106,7 @@ async fn bounds(source: &Admin, copy: &Admin, links: &[&Link]) -> Vec<Located> {
 /// `read` has the last batches of some copies, by their index among `links` and `all`.
 async fn compare(source: &Admin, links: &[&Link], read: Vec<ReadBatch>, all: &mut [Located]) {
     let mut copied = BTreeMap::new();
-    let mut originals = BatchReader { step: Step::ReadSource, waiting: BTreeMap::new() };
+    let mut originals = BatchReader::new(Step::ReadSource);
     for ReadBatch { at, batch } in read {
         let bounds = all[at].bounds.expect("only partitions with bounds are read");
         let last = match batch {
@@ -147,9 +147,11 @@ async fn compare(source: &Admin, links: &[&Link], read: Vec<ReadBatch>, all: &mu
 
 /// Reads one batch of each of many partitions, a few at a time.
 pub(super) struct BatchReader<'a> {
-    pub step: Step,
+    step: Step,
     /// By an index of the caller.
     pub waiting: BTreeMap<usize, Wanted<'a>>,
+    /// Whether a quota has delayed a fetch.
+    pub is_throttled: bool,
 }
 
 pub(super) struct ReadBatch {
@@ -158,6 +160,10 @@ pub(super) struct ReadBatch {
 }
 
 impl BatchReader<'_> {
+    pub(super) fn new(step: Step) -> Self {
+        BatchReader { step, waiting: BTreeMap::new(), is_throttled: false }
+    }
+
     /// Sends one fetch, and returns at least one result. `None` when all partitions have theirs.
     pub(super) async fn next(&mut self, admin: &Admin) -> Option<Vec<ReadBatch>> {
         let leader = self.waiting.values().next()?.place.leader;
@@ -172,11 +178,21 @@ impl BatchReader<'_> {
             bytes_max: COMPARED_BYTES_MAX,
         };
         let node = leader.expect("the leader has answered ListOffsets");
-        let results = fetch.send(admin, node, &wanted).await;
-        let results = results.unwrap_or_else(|failed| vec![Err(failed); wanted.len()]);
+        let (results, is_answered) = match fetch.send(admin, node, &wanted).await {
+            Ok(answer) => {
+                self.is_throttled |= answer.is_throttled;
+                (answer.results, true)
+            }
+            Err(failed) => (vec![Err(failed); wanted.len()], false),
+        };
 
         let mut read = Vec::new();
         for ((at, wanted), result) in indexes.iter().zip(&wanted).zip(results) {
+            // The response had other partitions, so the next one may have room for this one.
+            if is_answered && result.as_ref().is_err_and(Failed::is_throttled) {
+                continue;
+            }
+
             let batch = result.map_err(Trouble::from).and_then(|fetched| {
                 let batch =
                     batches::first_batch(&mut requests::records_of(&fetched), wanted.offset);

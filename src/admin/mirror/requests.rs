@@ -1,7 +1,7 @@
 //! The requests that the mirror sends to the leaders of partitions, in either cluster.
 //!
-//! Each is sent once, and has one result for each partition, in the order of its arguments. Reads
-//! name the leader epoch, so that an election is an error.
+//! Each has one result for each partition, in the order of its arguments. Only a fetch that a quota
+//! has kept back is repeated. Reads name the leader epoch, so that an election is an error.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,6 +14,7 @@ use crate::client::CallError;
 use crate::client::offsets::Isolation;
 use crate::cluster::by_topic;
 use crate::env::erased::Boxed;
+use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
@@ -23,7 +24,7 @@ use crate::protocol::messages::describe_producers_request::{
 use crate::protocol::messages::describe_producers_response::ProducerState;
 use crate::protocol::messages::envelope_request::EnvelopeRequest;
 use crate::protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
-use crate::protocol::messages::fetch_response::PartitionData;
+use crate::protocol::messages::fetch_response::{FetchResponse, PartitionData};
 use crate::protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
@@ -40,6 +41,11 @@ pub(super) const PARTITION_BYTES_MAX: u32 = 1 << 20;
 const DESCRIBED_PARTITIONS_MAX: usize = 50;
 /// The epoch of a fetch that opens no session.
 const NO_SESSION: i32 = -1;
+
+/// A fetch fails if a quota withholds all records for so long. Kafka's quotas count the last 11 s.
+pub(super) const QUOTA_PATIENCE: Duration = Duration::from_secs(30);
+const QUOTA_PAUSE_MIN: Duration = Duration::from_millis(50);
+const QUOTA_PAUSE_MAX: Duration = Duration::from_secs(600);
 
 pub(super) type Results<T> = Vec<Result<T, Failed>>;
 
@@ -59,6 +65,14 @@ pub(super) struct Fetch {
     pub wait: Duration,
     pub bytes_min: u32,
     pub bytes_max: u32,
+}
+
+/// What a leader has answered to a fetch.
+pub(super) struct Answer {
+    /// A partition that a quota has left out has a failure that `is_throttled`.
+    pub results: Results<PartitionData>,
+    /// Whether a quota has delayed the fetch.
+    pub is_throttled: bool,
 }
 
 /// Batches for a partition of the copy.
@@ -176,16 +190,45 @@ pub(super) async fn offsets(
 
 impl Fetch {
     /// All of `wanted` have the leader `node`. Those that come first are served first.
+    ///
+    /// Above a quota, Kafka answers without any partition, and names a pause. The fetch is then
+    /// repeated on the same connection. It asks for less each time, because Kafka admits only a
+    /// whole response, and a smaller one may fit into what the quota has left.
     pub(super) async fn send(
-        self,
+        mut self,
         admin: &Admin,
         node: i32,
         wanted: &[Wanted<'_>],
-    ) -> Result<Results<PartitionData>, Failed> {
-        let response = admin.call(Some(node), &self.request(wanted)).await;
-        let response = response.map_err(|error| self.step.failed(error))?;
-        check(response.error_code, None).map_err(|error| self.step.failed(error))?;
-        pause_for_quota(admin, response.throttle_time_ms).await;
+    ) -> Result<Answer, Failed> {
+        let deadline = admin.now().after(QUOTA_PATIENCE);
+        let mut is_repeated = false;
+        loop {
+            let response = admin.call(Some(node), &self.request(wanted)).await;
+            let response = response.map_err(|error| self.step.failed(error))?;
+            let pause = quota_pause(response.throttle_time_ms);
+            let answer = self.read(response, wanted)?;
+
+            if !answer.is_withheld(wanted) {
+                pause_for_quota(admin, pause).await;
+                return Ok(Answer { is_throttled: answer.is_throttled || is_repeated, ..answer });
+            }
+            if admin.now().after(pause) > deadline {
+                return Err(self.step.throttled(pause));
+            }
+
+            admin.sleep(pause.max(QUOTA_PAUSE_MIN)).await;
+            self.bytes_max = self.bytes_max.div_ceil(2);
+            self.bytes_min = self.bytes_min.min(self.bytes_max);
+            is_repeated = true;
+        }
+    }
+
+    fn read(self, response: FetchResponse, wanted: &[Wanted<'_>]) -> Result<Answer, Failed> {
+        let is_throttled = match check(response.error_code, None) {
+            Ok(()) => response.throttle_time_ms > 0,
+            Err(error) if error.is(ErrorCode::ThrottlingQuotaExceeded) => true,
+            Err(error) => return Err(self.step.failed(error)),
+        };
 
         let places = || wanted.iter().map(|wanted| wanted.place);
         let names: BTreeMap<TopicId, &Text> =
@@ -199,7 +242,14 @@ impl Fetch {
                 collector.add(name, partition.partition_index, partition.error_code, partition);
             }
         }
-        Ok(collector.finish())
+
+        if is_throttled {
+            let withheld = self.step.throttled(Duration::ZERO);
+            for result in &mut collector.results {
+                result.get_or_insert_with(|| Err(withheld.clone()));
+            }
+        }
+        Ok(Answer { results: collector.finish(), is_throttled })
     }
 
     fn request(self, wanted: &[Wanted<'_>]) -> FetchRequest {
@@ -236,10 +286,31 @@ pub(super) fn records_of(fetched: &PartitionData) -> Bytes {
     }
 }
 
+impl Answer {
+    /// Whether a quota has kept back all records, and the response has no other news.
+    fn is_withheld(&self, wanted: &[Wanted<'_>]) -> bool {
+        let mut lacks_records = false;
+        for (result, wanted) in self.results.iter().zip(wanted) {
+            match result {
+                Err(failed) if failed.is_throttled() => lacks_records = true,
+                Ok(data) if records_of(data).is_empty() => {
+                    lacks_records |= self.is_throttled && wanted.offset < data.high_watermark;
+                }
+                Ok(_) | Err(_) => return false,
+            }
+        }
+        lacks_records
+    }
+}
+
+fn quota_pause(throttle_time_ms: i32) -> Duration {
+    Duration::from_millis(throttle_time_ms.max(0) as u64).min(QUOTA_PAUSE_MAX)
+}
+
 /// The broker reads no request of this connection meanwhile, so the next one could time out.
-async fn pause_for_quota(admin: &Admin, throttle_time_ms: i32) {
-    if throttle_time_ms > 0 {
-        admin.sleep(Duration::from_millis(throttle_time_ms as u64)).await;
+async fn pause_for_quota(admin: &Admin, pause: Duration) {
+    if !pause.is_zero() {
+        admin.sleep(pause).await;
     }
 }
 
@@ -292,7 +363,7 @@ async fn send_call(
 
     let reply = AppendReply::decode(response.response_data.unwrap_or_default());
     let reply = reply.map_err(CallError::from)?;
-    pause_for_quota(copy, reply.throttle_time_ms).await;
+    pause_for_quota(copy, quota_pause(reply.throttle_time_ms)).await;
     Ok(reply.error_codes)
 }
 
@@ -370,4 +441,69 @@ pub(super) async fn delete_records(copy: &Admin, places: &[&Place], starts: &[i6
         },
     );
     deleted.await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::messages::fetch_response::FetchableTopicResponse;
+
+    /// Of a fetch of two partitions at offset 5.
+    fn is_withheld(throttle_time_ms: i32, error: ErrorCode, partitions: &[PartitionData]) -> bool {
+        let topic_id = TopicId([1; 16]);
+        let places = [0, 1].map(|index| Place {
+            topic: "orders".into(),
+            topic_id,
+            index,
+            leader: Some(1),
+            leader_epoch: 0,
+        });
+        let wanted = places.each_ref().map(|place| Wanted { place, offset: 5, bytes_max: 1 });
+        let topic = FetchableTopicResponse {
+            topic_id,
+            partitions: partitions.into(),
+            ..Default::default()
+        };
+        let response = FetchResponse {
+            throttle_time_ms,
+            error_code: error.code(),
+            responses: vec![topic],
+            ..FetchResponse::default()
+        };
+
+        let fetch = Fetch {
+            step: Step::ReadSource,
+            isolation: Isolation::ReadUncommitted,
+            wait: Duration::ZERO,
+            bytes_min: 1,
+            bytes_max: 1,
+        };
+        fetch.read(response, &wanted).unwrap().is_withheld(&wanted)
+    }
+
+    #[test]
+    fn each_form_of_a_throttled_response_without_records_is_known() {
+        let partition = |partition_index, high_watermark, error: ErrorCode| PartitionData {
+            partition_index,
+            high_watermark,
+            error_code: error.code(),
+            ..PartitionData::default()
+        };
+        let none = ErrorCode::None;
+        let quota = ErrorCode::ThrottlingQuotaExceeded;
+        let idle = partition(0, 5, none);
+        let behind = [idle.clone(), partition(1, 9, none)];
+        let records = Some(Records::Bytes(Bytes::from_static(b"batch")));
+
+        assert!(is_withheld(100, none, &[]));
+        assert!(is_withheld(0, quota, &[]));
+        assert!(is_withheld(100, none, &behind));
+        assert!(is_withheld(0, none, &[idle.clone(), partition(1, -1, quota)]));
+
+        assert!(!is_withheld(0, none, &[]));
+        assert!(!is_withheld(0, none, &behind));
+        assert!(!is_withheld(100, none, &[idle.clone(), partition(1, 5, none)]));
+        assert!(!is_withheld(100, none, &[PartitionData { records, ..idle }]));
+        assert!(!is_withheld(100, none, &[partition(0, -1, ErrorCode::NotLeaderOrFollower)]));
+    }
 }

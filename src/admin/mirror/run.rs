@@ -15,7 +15,7 @@ use super::layout::{Layout, Link, Place};
 use super::position::Bounds;
 use super::promotion::OpenTransaction;
 use super::rounds::{Purpose, Round, TombstoneDeadlines, not_yet};
-use super::trouble::{Failed, Step, Stop, Trouble};
+use super::trouble::{Failed, SLOWED_BY_QUOTA, Step, Stop, Trouble};
 use super::{Clusters, Settings};
 use crate::Admin;
 use crate::cluster::PartitionId;
@@ -101,6 +101,7 @@ struct State {
     copied_bytes: u64,
     /// With a limit of bytes, no fetch begins before this.
     next_fetch: Option<Instant>,
+    has_warned_of_quota: bool,
     round_ms: Option<i64>,
 }
 
@@ -397,6 +398,13 @@ impl Mirror {
 
         let from = state.next_fetch.map_or(now, |at| at.max(now));
         state.next_fetch = Some(from.after(Duration::from_secs_f64(bytes as f64 / rate as f64)));
+    }
+
+    pub(super) fn on_throttled(&self) {
+        let has_warned = std::mem::replace(&mut self.state().has_warned_of_quota, true);
+        if !has_warned {
+            self.report(Event::Warning(SLOWED_BY_QUOTA.to_owned()));
+        }
     }
 
     pub(super) fn on_located(&self, key: TopicIdPartition, bounds: Option<Bounds>) {

@@ -180,7 +180,7 @@ async fn check_next_batches(
         }
     };
 
-    let mut reader = BatchReader { step: Step::ReadSource, waiting: BTreeMap::new() };
+    let mut reader = BatchReader::new(Step::ReadSource);
     for (at, located) in all.iter_mut().enumerate() {
         let (Some(bounds), Ok(position)) = (located.bounds, &located.position) else { continue };
         let offset = position.fetch_offset;

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::Error;
 use crate::protocol::error::ErrorCode;
@@ -9,6 +10,8 @@ use crate::protocol::mirror::NO_MIRROR;
 
 const WAYS_OUT: &str =
     "Keep the copy with `ottla mirror failover`, or delete it, and the mirror copies it again";
+
+pub(super) const SLOWED_BY_QUOTA: &str = "a quota of the source slows the copy. Raise it for the mirror's user if the lag does not shrink";
 
 /// Why a partition is not copied.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -67,6 +70,8 @@ pub struct Failed {
     /// The topic, partition or group.
     subject: Option<String>,
     pub error: Arc<Error>,
+    /// The broker reads no request of this connection for so long, because of a quota.
+    pub(super) muted_for: Duration,
 }
 
 /// What the mirror does, and the right that it needs for that.
@@ -87,7 +92,21 @@ pub(super) enum Step {
 
 impl Step {
     pub(super) fn failed(self, error: impl Into<Error>) -> Failed {
-        Failed { step: self, subject: None, error: Arc::new(error.into()) }
+        Failed {
+            step: self,
+            subject: None,
+            error: Arc::new(error.into()),
+            muted_for: Duration::ZERO,
+        }
+    }
+
+    /// A quota withholds the records of a fetch.
+    pub(super) fn throttled(self, muted_for: Duration) -> Failed {
+        let why = "a quota lets no batch pass. Raise the user's consumer_byte_rate or \
+                   request_percentage, or stop other clients that share them";
+        let error =
+            Error::Refused { code: ErrorCode::ThrottlingQuotaExceeded, message: Some(why.into()) };
+        Failed { muted_for, ..self.failed(error) }
     }
 
     pub(super) fn refused(self, code: ErrorCode) -> Failed {
@@ -127,6 +146,10 @@ impl Failed {
     /// Whether a position was outdated: another mirror has appended, or the source's start has moved.
     pub(super) fn has_moved(&self) -> bool {
         self.error.is(ErrorCode::OffsetOutOfRange)
+    }
+
+    pub(super) fn is_throttled(&self) -> bool {
+        self.error.is(ErrorCode::ThrottlingQuotaExceeded)
     }
 
     pub(super) fn has_lost_source_connection(&self) -> bool {

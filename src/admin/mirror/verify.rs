@@ -349,7 +349,7 @@ impl<'a> Records<'a> {
         };
         let wanted = [Wanted { place, offset: self.unread.start, bytes_max: PARTITION_BYTES_MAX }];
         let node = place.known_leader().map_err(failed)?;
-        let data = only(fetch.send(admin, node, &wanted).await?).map_err(failed)??;
+        let data = only(fetch.send(admin, node, &wanted).await?.results).map_err(failed)??;
 
         let records = requests::records_of(&data);
         let batches =

@@ -1,0 +1,55 @@
+"""A real Kafka throttles the mirror. It answers a fetch above a quota without any partition."""
+
+import os
+
+import brokers
+import pytest
+from commands import ottla
+
+from . import sources, topics
+
+KB = 1000
+
+
+@pytest.fixture(scope="module")
+def kafka(java, keep_for_file, tmp_path_factory):
+    """Its quotas count the last two seconds, so a little data exceeds them."""
+    options = sources.OPTIONS | {"quota.window.num": 3}
+    return keep_for_file(brokers.make("kafka", tmp_path_factory.mktemp("kafka"), options)).start()
+
+
+def limited(new_mirror, kafka, copy, quota):
+    client = topics.unique("limited")
+    ottla(kafka, "quota", "set", "--client-id", client, quota)
+    return new_mirror(kafka.address, copy.address, {"client.id": client})
+
+
+@pytest.mark.parametrize("quota", [f"consumer_byte_rate={200 * KB}", "request_percentage=0.5"])
+def test_all_commands_work_under_a_quota(kafka, copy, new_mirror, quota):
+    mirror = limited(new_mirror, kafka, copy, quota)
+    # The last batches alone exceed the quota of bytes.
+    topic = topics.create(kafka, topics.unique("slow"), 8)
+    sender = topics.producer(kafka, batch_num_messages=1)
+    for partition in range(8):
+        topics.send(sender, topic, [os.urandom(80 * KB)] * 2, partition)
+
+    topics.wait_until_copied(mirror.start(topic), kafka, copy, topic)
+    mirror.wait_for_line("a quota of the source slows the copy")
+    mirror.wait_for_round(topic)
+    assert [row["records"] for row in mirror.rows("verify", topic)] == [2] * 8
+    mirror.ask("promote", topic)
+
+
+def test_a_batch_that_the_quota_never_admits_is_named_and_other_topics_go_on(kafka, copy, new_mirror):
+    mirror = limited(new_mirror, kafka, copy, f"consumer_byte_rate={50 * KB}")
+    prefix = topics.unique("narrow")
+    large, small = (topics.create(kafka, f"{prefix}-{name}") for name in ("large", "small"))
+    topics.write(kafka, large, [os.urandom(300 * KB)])
+
+    mirror.start(f"{prefix}-*").wait_for_line(f"{large} is mirrored")
+    status = mirror.ask("status", large, code=10).stderr
+    assert f"{large}-0: reading the source: THROTTLING_QUOTA_EXCEEDED (89): a quota lets no batch pass" in status
+
+    topics.write(kafka, small, range(10))
+    topics.wait_until_copied(mirror, kafka, copy, small)
+    assert "consumer_byte_rate" in mirror.wait_for_line(f"{large}-0")
