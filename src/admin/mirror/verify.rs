@@ -4,16 +4,17 @@
 //! side, but each key must have its last value at the same offset. The offsets that only one side
 //! has reached are not compared, and `omissions` judges those that only the source still has.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
 use serde::Serialize;
 
+use self::last_values::{Keys, LastValues, Verdict};
 use super::batches::{self, Content};
 use super::layout::{Layout, Options, Place, Topics};
 use super::promotion::Selection;
-use super::requests::{self, Fetch, PARTITION_BYTES_MAX, Wanted};
+use super::requests::{self, Fetch, Wanted};
 use super::rounds::not_yet;
 use super::trouble::{Failed, Step, Stop, Trouble};
 use super::{Clusters, Patterns, creation, omissions, retry};
@@ -24,10 +25,10 @@ use crate::client::offsets::Isolation;
 use crate::protocol::records::batch::Batch;
 use crate::{Admin, Error, Retries, only};
 
-/// The keys of a partition that need more memory are compared in several passes.
-const KEYS_BYTES_MAX: usize = 64 << 20;
-/// What the map needs for a key, beside its bytes.
-const KEY_OVERHEAD_BYTES: usize = 100;
+mod last_values;
+
+/// A fetch may end with a part of a batch, which comes again. In a large one that is a small share.
+const FETCH_BYTES_MAX: u32 = 8 << 20;
 const FETCH_WAIT: Duration = Duration::from_millis(500);
 /// Retention may delete the first records while they are read. The comparison then begins again.
 const ATTEMPTS_MAX: u32 = 5;
@@ -63,14 +64,6 @@ struct Records<'a> {
     from: i64,
     batches: VecDeque<Batch>,
     records: VecDeque<(i64, Content)>,
-}
-
-/// For the keys of one pass, the offset of the last value at the source and in the copy.
-struct LastValues {
-    pass: u32,
-    passes: u32,
-    offsets: BTreeMap<Box<[u8]>, [Option<i64>; 2]>,
-    bytes: usize,
 }
 
 enum Comparison {
@@ -162,26 +155,39 @@ async fn compare(
     offsets: &Range<i64>,
     may_be_compacted: bool,
 ) -> Result<Comparison, Failed> {
-    let mut passes = 1;
-    let mut pass = 0;
-    loop {
-        let keys = LastValues { pass, passes, offsets: BTreeMap::new(), bytes: 0 };
-        match compare_once(sides, offsets, may_be_compacted.then_some(keys)).await? {
-            Some(Comparison::Equal { .. }) if pass + 1 < passes => pass += 1,
-            Some(comparison) => return Ok(comparison),
+    let mut passes = vec![Keys::ALL];
+    let mut records = 0;
+    while let Some(keys) = passes.pop() {
+        let offset_count = (offsets.end - offsets.start) as u64;
+        let mut values = may_be_compacted.then(|| LastValues::new(keys.clone(), offset_count));
+
+        match compare_once(sides, offsets, values.as_mut()).await? {
+            Some(Comparison::Equal { records: equal }) => records = equal,
+            Some(differs) => return Ok(differs),
             None => {
-                passes *= 2;
-                pass = 0;
+                passes.extend(keys.halves());
+                continue;
+            }
+        }
+
+        let Some(values) = values else { continue };
+        match verdict(values, sides, offsets.end).await? {
+            Verdict::Equal => {}
+            Verdict::Doubtful(keys) => passes.push(Keys::Doubtful(keys)),
+            Verdict::Differs { offset } => {
+                let words = format!("the key at offset {offset} has another last value");
+                return Ok(Comparison::Differs(words));
             }
         }
     }
+    Ok(Comparison::Equal { records })
 }
 
-/// Without `keys`, each record must be on both sides. `None` if the keys need too much memory.
+/// Without `values`, each record must be on both sides. `None` if the keys need too much memory.
 async fn compare_once(
     sides: &[Side<'_>; 2],
     offsets: &Range<i64>,
-    mut keys: Option<LastValues>,
+    mut values: Option<&mut LastValues>,
 ) -> Result<Option<Comparison>, Failed> {
     let mut readers = sides.clone().map(|side| Records::new(side, offsets.clone()));
     let mut equal = 0;
@@ -192,8 +198,8 @@ async fn compare_once(
 
         let difference = match &pair {
             [Some(original), Some(copied)] if original != copied => Some("the records differ at"),
-            [Some(_), None] if keys.is_none() => Some("only the source has"),
-            [None, Some(_)] if keys.is_none() => Some("only the copy has"),
+            [Some(_), None] if values.is_none() => Some("only the source has"),
+            [None, Some(_)] if values.is_none() => Some("only the copy has"),
             _ => None,
         };
         if let Some(words) = difference {
@@ -201,65 +207,34 @@ async fn compare_once(
         }
         equal += u64::from(pair.iter().all(Option::is_some));
 
-        if let Some(keys) = &mut keys {
-            keys.add(offset, &pair);
-            if keys.bytes > KEYS_BYTES_MAX && keys.offsets.len() > 1 {
+        if let Some(values) = &mut values {
+            values.add(offset, pair.each_ref().map(|side| Some(&side.as_ref()?.record)));
+            if values.is_full() {
                 return Ok(None);
             }
         }
     }
-
-    let difference = match keys {
-        Some(keys) => keys.first_difference(sides, offsets.end).await?,
-        None => None,
-    };
-    Ok(Some(difference.map_or(Comparison::Equal { records: equal }, Comparison::Differs)))
+    Ok(Some(Comparison::Equal { records: equal }))
 }
 
-impl LastValues {
-    /// `pair` has the record at `offset` of each side.
-    fn add(&mut self, offset: i64, pair: &[Option<Content>; 2]) {
-        for (side, content) in pair.iter().enumerate() {
-            // Compaction drops the records without a key.
-            let Some(Content { record, .. }) = content else { continue };
-            let Some(key) = &record.key else { continue };
-            if crc32c::crc32c(key) % self.passes != self.pass {
-                continue;
-            }
-
-            if !self.offsets.contains_key(&key[..]) {
-                self.bytes += key.len() + KEY_OVERHEAD_BYTES;
-                self.offsets.insert(key[..].into(), [None; 2]);
-            }
-            let last = self.offsets.get_mut(&key[..]).expect("it was just added");
-            last[side] = record.value.is_some().then_some(offset);
-        }
-    }
-
-    /// `end` is that of the offsets that were compared.
-    async fn first_difference(
-        mut self,
-        sides: &[Side<'_>; 2],
-        end: i64,
-    ) -> Result<Option<String>, Failed> {
-        self.offsets.retain(|_, [at_source, in_copy]| at_source != in_copy);
-
-        // One side may have removed a record for a later one that lies behind the compared offsets.
-        for mut side in sides.clone() {
-            if self.offsets.is_empty() {
-                break;
-            }
-            let later = end..side.range().await?.end;
-            let mut reader = Records::new(side, later);
-            while let Some(offset) = reader.next_offset().await? {
-                let key = reader.take(offset).and_then(|content| content.record.key);
-                self.offsets.remove(&key.unwrap_or_default()[..]);
-            }
+/// `end` is that of the offsets that were compared.
+async fn verdict(
+    mut values: LastValues,
+    sides: &[Side<'_>; 2],
+    end: i64,
+) -> Result<Verdict, Failed> {
+    for mut side in sides.clone() {
+        if values.verdict() == Verdict::Equal {
+            break;
         }
 
-        let first = self.offsets.values().flatten().flatten().min();
-        Ok(first.map(|offset| format!("the key at offset {offset} has another last value")))
+        let later = end..side.range().await?.end;
+        let mut reader = Records::new(side, later);
+        while let Some(offset) = reader.next_offset().await? {
+            reader.take(offset).inspect(|content| values.on_later(&content.record));
+        }
     }
+    Ok(values.verdict())
 }
 
 impl Side<'_> {
@@ -345,9 +320,9 @@ impl<'a> Records<'a> {
             isolation: Isolation::ReadCommitted,
             wait: FETCH_WAIT,
             bytes_min: 1,
-            bytes_max: PARTITION_BYTES_MAX,
+            bytes_max: FETCH_BYTES_MAX,
         };
-        let wanted = [Wanted { place, offset: self.unread.start, bytes_max: PARTITION_BYTES_MAX }];
+        let wanted = [Wanted { place, offset: self.unread.start, bytes_max: FETCH_BYTES_MAX }];
         let node = place.known_leader().map_err(failed)?;
         let data = only(fetch.send(admin, node, &wanted).await?.results).map_err(failed)??;
 
