@@ -82,6 +82,14 @@ impl<E: Env> Log<E> {
                 }
             }
         }
+
+        // A batch that another log has accepted must be stored, so it gets a segment of its own.
+        let batch_bytes = batch.size_bytes();
+        let segment_bytes = self.config.segment_bytes;
+        if batch_bytes > segment_bytes && origin != AppendOrigin::Replication {
+            return Err(AppendError::BatchTooLarge { batch_bytes, segment_bytes });
+        }
+
         let header = batch.at_offset(self.offsets.end(), epoch);
         self.prepare_segment(&header, now_ms)?;
         let encoded = header.header().encode();
@@ -182,7 +190,6 @@ impl<E: Env> Log<E> {
 
     /// Checks whether `batch` can be appended now, and begins a new segment for it if necessary.
     fn prepare_segment(&mut self, batch: &BatchHeader, now_ms: i64) -> Result<(), AppendError> {
-        let (batch_bytes, segment_bytes) = (batch.size_bytes(), self.config.segment_bytes);
         if self.failed {
             return Err(AppendError::LogFailed);
         }
@@ -190,9 +197,6 @@ impl<E: Env> Log<E> {
             return Err(AppendError::TruncationUnsynced);
         }
         self.segments.check_indexes_written()?;
-        if batch_bytes > segment_bytes {
-            return Err(AppendError::BatchTooLarge { batch_bytes, segment_bytes });
-        }
         if self.should_roll(batch, 0, now_ms) {
             // A gap in the leader's log goes into the new segment if its index can hold that. Recovery takes a
             // gap between two segments for lost records.

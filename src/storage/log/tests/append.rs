@@ -5,6 +5,21 @@ use crate::log::epochs::StaleLeaderEpoch;
 use crate::log::segment::{FileKind, segment_path};
 
 #[test]
+fn a_replicated_batch_above_segment_bytes_gets_a_segment_of_its_own() {
+    run(async {
+        let config = LogConfig { segment_bytes: 2000, ..LogConfig::default() };
+        let (mut log, _) = open(&memory(), &config, unclean(Offset(0))).await.unwrap();
+        let large = batch(1, 5000, 0);
+        append(&mut log, &batch(1, 100, 0));
+        sync(&mut log).await;
+
+        log.append_as_leader(&large, LeaderEpoch(0), AppendOrigin::Replication, 0).unwrap();
+        append(&mut log, &batch(1, 100, 0));
+        assert_eq!(log.segment_count(), 3);
+    });
+}
+
+#[test]
 fn an_append_is_one_write() {
     run(async {
         let env = memory();

@@ -1,0 +1,26 @@
+"""The source lives on while it is mirrored: its options change, and its records and topics are deleted."""
+
+import os
+
+import brokers
+import pytest
+
+from . import sources, topics
+
+MIB = 1 << 20
+
+
+@pytest.fixture(scope="module")
+def eager_copy(keep_for_file, tmp_path_factory):
+    """It has small segments, and applies its retention at once."""
+    often = {"log.retention.check.interval.ms": 100, "log.initial.task.delay.ms": 0, "log.segment.bytes": MIB}
+    return keep_for_file(brokers.Ottla(tmp_path_factory.mktemp("eager"), sources.OPTIONS | often)).start()
+
+
+def test_a_batch_above_the_segments_of_the_copy_is_copied(source, eager_copy, new_mirror):
+    topic = topics.create(source, topics.unique("large"), 1, {"max.message.bytes": "4MiB"})
+    topics.send(topics.producer(source, message_max_bytes=4 * MIB), topic, [b"0", os.urandom(2 * MIB), b"2"])
+
+    mirror = new_mirror(source.address, eager_copy.address).start(topic)
+    topics.wait_until_copied(mirror, source, eager_copy, topic)
+    assert topics.records(eager_copy, topic) == topics.records(source, topic)
