@@ -4,6 +4,8 @@ import os
 
 import brokers
 import pytest
+from clusters import wait_until
+from commands import ottla
 
 from . import sources, topics
 
@@ -24,3 +26,22 @@ def test_a_batch_above_the_segments_of_the_copy_is_copied(source, eager_copy, ne
     mirror = new_mirror(source.address, eager_copy.address).start(topic)
     topics.wait_until_copied(mirror, source, eager_copy, topic)
     assert topics.records(eager_copy, topic) == topics.records(source, topic)
+
+
+def test_a_mirror_keeps_what_its_source_keeps_whatever_its_own_retention(source, eager_copy, new_mirror):
+    topic = topics.create(source, topics.unique("kept"))
+    topics.send(topics.producer(source), topic, range(10), timestamp=1000)
+    mirror = new_mirror(source.address, eager_copy.address).start(topic)
+    topics.wait_until_copied(mirror, source, eager_copy, topic)
+    mirror.stop()
+
+    # The control shows that the retention has run since the change.
+    ottla(eager_copy, "config", "set", "--topic", topic, "retention.ms=1h", "retention.bytes=1")
+    control = topics.create(eager_copy, topics.unique("control"), 1, {"retention.ms": "1h"})
+    for end in (1, 2):
+        topics.send(topics.producer(eager_copy), control, [0], timestamp=1000)
+        wait_until(lambda end=end: topics.offsets(eager_copy, control, topics.EARLIEST) == [end])
+    assert topics.bounds(eager_copy, topic) == ([0], [10])
+
+    mirror.ask("failover", topic, "--yes")
+    wait_until(lambda: topics.offsets(eager_copy, topic, topics.EARLIEST) == [10])

@@ -30,6 +30,12 @@ fn topic_config(settings: &Settings, image: &MetadataImage, topic: &str) -> Arc<
     if settings.config.log_retention_time_paused {
         config.retention_ms = -1;
     }
+
+    // A mirror deletes only behind its source, whose options may have changed since they were copied.
+    if image.mirror_source(topic).is_some() {
+        config.retention_ms = -1;
+        config.retention_bytes = -1;
+    }
     Arc::new(config)
 }
 
