@@ -45,3 +45,17 @@ def test_a_mirror_keeps_what_its_source_keeps_whatever_its_own_retention(source,
 
     mirror.ask("failover", topic, "--yes")
     wait_until(lambda: topics.offsets(eager_copy, topic, topics.EARLIEST) == [10])
+
+
+def test_a_purge_of_a_compacted_topic_arrives(source, copy, mirror):
+    topic = topics.create(source, topics.unique("purged"), 1, {"cleanup.policy": "compact"})
+    topics.send(topics.producer(source), topic, range(10), key=b"user")
+    topics.wait_until_copied(mirror.start(topic), source, copy, topic)
+    mirror.stop()
+
+    ottla(source, "config", "set", "--topic", topic, "cleanup.policy=compact,delete")
+    wait_until(lambda: ottla(source, "topic", "trim", topic, "--before", 7, "--yes", code=None).returncode == 0)
+    ottla(source, "config", "set", "--topic", topic, "cleanup.policy=compact")
+
+    topics.wait_until_copied(mirror.start(topic), source, copy, topic)
+    assert topics.bounds(copy, topic) == ([7], [10])

@@ -358,7 +358,8 @@ impl Partition {
         let mut state = self.lock();
         state.check_readable(LeaderEpoch(-1))?;
         let policy = state.config.cleanup_policy;
-        if policy.compact && !policy.delete {
+        // The source of a mirror may have allowed the deletion only for a moment.
+        if policy.compact && !policy.delete && !self.is_mirrored() {
             return Err(DeleteRecordsError::Compacted);
         }
         let high_watermark = state.replica.high_watermark();

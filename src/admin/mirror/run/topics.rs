@@ -13,7 +13,6 @@ use crate::mirror::layout::{Layout, Place};
 use crate::mirror::requests::{self, all_of};
 use crate::mirror::rounds::{TombstoneDeadlines, not_yet};
 use crate::mirror::trouble::{Failed, Step};
-use crate::protocol::error::ErrorCode;
 use crate::types::Instant;
 
 /// The topics are read no more often, however many requests fail.
@@ -215,13 +214,8 @@ async fn delete_to_starts(mirror: &Mirror) -> Result<(), Failed> {
     let (places, starts): (Vec<&Place>, Vec<i64>) =
         confirmed.map(|((place, start), _)| (place, *start)).unzip();
 
-    let mut results = requests::delete_records(copy, &places, &starts).await;
-    for ((place, start), result) in places.iter().zip(&starts).zip(&mut results) {
-        // A topic that is only compacted has a start that cannot move.
-        if result.as_ref().is_err_and(|failed| failed.error.is(ErrorCode::PolicyViolation)) {
-            *result = Ok(());
-        }
-
+    let results = requests::delete_records(copy, &places, &starts).await;
+    for ((place, start), result) in places.iter().zip(&starts).zip(&results) {
         let mut state = mirror.state();
         let tracked = state.partitions.get_mut(&(place.topic_id, place.index));
         if let (Ok(()), Some(bounds)) = (result, tracked.and_then(|known| known.bounds.as_mut())) {
