@@ -7,6 +7,7 @@ import time
 from dataclasses import dataclass
 
 import batches
+import brokers
 import kafka_jars
 import pytest
 from applications import Application
@@ -14,7 +15,7 @@ from clusters import wait_for_each, wait_until
 from commands import ottla
 from mirrors import SECONDS_MAX, Mirror
 
-from . import topics
+from . import sources, topics
 
 DAY_MS = 86_400_000
 # A segment of either cluster ends after a week.
@@ -171,3 +172,24 @@ def test_a_share_group_gets_each_record_once(request, copy, copied, client):
     else:
         done = ottla(copy, "consume", copied.topic, "-g", group, "--share", "-c", count)
     assert sorted(map(int, done.stdout.split())) == copied.uncommitted, done.stderr
+
+
+def test_kafkajs_passes_the_fillers_of_a_copy_in_the_object_store(request, keep, tmp_path, source, copied, new_mirror):
+    store = {"object.store.url": f"file://{tmp_path}/store", "log.retention.check.interval.ms": 200}
+    options = sources.OPTIONS | store | {"log.cleaner.enable": "false", "log.initial.task.delay.ms": 0}
+    tiered = keep(brokers.Ottla(tmp_path / "tiered", options)).start()
+    mirror = new_mirror(source.address, tiered.address).start(copied.topic)
+    topics.wait_until_copied(mirror, source, tiered, copied.topic)
+    mirror.ask("failover", copied.topic, "--yes")
+
+    ottla(tiered, "config", "set", "--topic", copied.topic, "cleanup.policy=delete")
+    ottla(tiered, "config", "set", "--topic", copied.topic, "remote.storage.enable=true", "local.retention.ms=1000")
+    folder = tiered.data / f"{copied.topic}-{COMPACTED}"
+    before = sorted(folder.glob("*.log"))
+    # The first three weeks each end with a filler.
+    wait_until(lambda: not any(segment.exists() for segment in before[:2]), SECONDS_MAX)
+
+    application = Application(tiered, copied.topic, "kafkajs", "eager").start()
+    request.addfinalizer(application.kill)
+    wait_for_each([application], lambda application: set(copied.committed) <= set(application.numbers()))
+    assert sorted(application.numbers()) == copied.committed

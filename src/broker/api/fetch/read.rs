@@ -36,6 +36,8 @@ use crate::partition::tier::TieredRead;
 use crate::partition::watch::{PartitionWatch, Watched};
 use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
+use crate::protocol::mirror::is_filler;
+use crate::protocol::records::batch::BatchHeader;
 use crate::tiers::tiering::Tiering;
 use crate::tiers::tiering::read::RemoteRecords;
 use crate::to_code::ToCode;
@@ -96,6 +98,22 @@ pub struct PartitionRead {
 }
 
 impl PartitionRead {
+    /// Where a consumer goes on, if the store has given it nothing but fillers of a mirror. KafkaJS
+    /// advances only by records, and would ask for these fillers for ever.
+    fn after_fillers(&self) -> Option<Offset> {
+        let mut rest = self.downloaded.as_deref()?;
+        let mut next = None;
+        while !rest.is_empty() {
+            let filler = BatchHeader::parse(rest).ok().filter(is_filler)?;
+            next = Some(filler.next_offset());
+            rest = rest.get(filler.size_bytes() as usize..)?;
+        }
+
+        let reads_committed = self.aborted.is_some();
+        let limit = if reads_committed { self.last_stable } else { self.high_watermark };
+        next.filter(|next| *next < limit)
+    }
+
     fn failed(error: ErrorCode) -> PartitionRead {
         PartitionRead {
             error,
@@ -457,11 +475,19 @@ impl<'a> FetchRead<'a> {
             self.is_urgent |= is_full;
         }
 
+        let mut fillers_passed = 0;
         let mut served = loop {
             match read(partition, target, &params).await {
                 Err(FetchError::Offloaded) => {}
                 Err(FetchError::Tiered(log)) => {
-                    break read_tiered(self.tiering, partition, &log, &params);
+                    let served = read_tiered(self.tiering, partition, &log, &params);
+                    let next =
+                        served.after_fillers().filter(|_| fillers_passed < FILLERS_PASSED_MAX);
+                    let Some(next) = next else { break served };
+
+                    params.fetch_offset = next;
+                    params.last_fetched_epoch = None;
+                    fillers_passed += 1;
                 }
                 read => {
                     break read.unwrap_or_else(|error| PartitionRead::failed(error.to_code()));
