@@ -5,7 +5,7 @@ import signal
 
 import brokers
 from clusters import wait_until
-from commands import ottla, rows
+from commands import get, ottla, rows
 from mirrors import SECONDS_MAX, finish
 from writers import Writer
 
@@ -175,3 +175,22 @@ def test_each_command_can_be_interrupted_and_repeated_and_none_writes_to_the_sou
     topics.write(source, topic, [10], partition=1)
     wait_until(lambda: topics.offsets(source, topic) == [10, 1])
     assert f"other ends than at the last round, in 1 partition: {topic}-1" in mirror.ask("promote", topic, code=10).stderr
+
+
+def test_the_notes_of_the_mirror_show_no_lag(keep, tmp_path, source, new_mirror):
+    address = f"127.0.0.1:{brokers.free_port()}"
+    copy = keep(brokers.Ottla(tmp_path / "copy", sources.OPTIONS | {"http.listener": address})).start()
+    topic = topics.create(source, topics.unique("noted"))
+    mirror = new_mirror(source.address, copy.address).start(topic)
+    mirror.wait_for_round(topic)
+    mirror.ask("failover", topic, "--yes")
+
+    topics.write(copy, topic, range(10))
+    topics.commit(copy, "billing", topic, 4)
+    assert [(row["group"], row["lag"]) for row in rows(copy, "group", "lag")] == [("billing", 6)]
+
+    def lags():
+        return [line for line in get(f"http://{address}/metrics")[1].splitlines() if "consumergroup_lag_sum{" in line]
+
+    wait_until(lags)
+    assert lags() == [f'kafka_consumergroup_lag_sum{{consumergroup="billing",topic="{topic}"}} 6']

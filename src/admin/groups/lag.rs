@@ -8,6 +8,7 @@ use super::{Kind, Listed};
 use crate::client::fetch::{EARLIEST, LATEST};
 use crate::cluster::{self, PartitionId};
 use crate::env::erased::Boxed;
+use crate::mirror::groups::OWN_GROUP;
 use crate::offsets::Offsets;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::metadata_response::MetadataResponseTopic;
@@ -74,7 +75,8 @@ impl GroupLag {
 
     fn new(group: Group, progress: ByTopic) -> GroupLag {
         let mut topics = BTreeMap::<Text, Vec<PartitionLag>>::new();
-        for (topic, partitions) in progress {
+        // The offsets of the mirror's own group are notes, and no consumer lags behind them.
+        for (topic, partitions) in progress.into_iter().filter(|_| group.name != OWN_GROUP) {
             let row =
                 |(index, progress)| PartitionLag { index, progress, ..PartitionLag::default() };
             topics.insert(topic, partitions.into_iter().map(row).collect());

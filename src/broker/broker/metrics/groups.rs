@@ -13,6 +13,7 @@ use super::replicas::Replica;
 use super::uncommitted::{Assignment, Uncommitted};
 use super::{Gathered, History};
 use crate::admin::groups::lag::Rule;
+use crate::admin::mirror::groups::OWN_GROUP;
 use crate::broker::Broker;
 use crate::coordinator::group::{Group, Groups};
 use crate::coordinator::share::ShareKey;
@@ -241,6 +242,11 @@ fn commits_of(
     image: &MetadataImage,
 ) -> BTreeMap<TopicId, Commits> {
     let mut topics = BTreeMap::<TopicId, Commits>::new();
+    // The offsets of the mirror's own group are notes, and no consumer lags behind them.
+    if group.id == OWN_GROUP {
+        return topics;
+    }
+
     for (name, partitions) in groups.visible_offsets(&group.id, end).by_topic() {
         let Some(topic) = image.topic(name) else { continue };
         for (&index, commit) in partitions.iter() {
