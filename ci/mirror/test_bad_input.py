@@ -149,6 +149,12 @@ def test_a_mirror_that_may_have_missed_a_tombstone_stops(source, copy, mirror):
 
     assert WAYS_OUT in mirror.start(topic).wait_for_line("tombstones may have been missed")
     assert "tombstones" in problem(mirror, topic)
+    mirror.stop()
+
+    # A longer time comes too late, so the copy must not follow it.
+    ottla(source, "config", "set", "--topic", topic, "delete.retention.ms=1d", "segment.jitter.ms=1")
+    mirror.start(topic).wait_for_line(f"{topic} follows its source: segment.jitter.ms=1")
+    assert "tombstones" in problem(mirror, topic)
     assert topics.offsets(copy, topic) == [1]
 
 

@@ -59,3 +59,43 @@ def test_a_purge_of_a_compacted_topic_arrives(source, copy, mirror):
 
     topics.wait_until_copied(mirror.start(topic), source, copy, topic)
     assert topics.bounds(copy, topic) == ([7], [10])
+
+
+def options_of(cluster, topic):
+    return set(ottla(cluster, "topic", "describe", topic).stdout.split())
+
+
+def test_options_follow_the_source_and_those_that_are_not_copied_are_named(source, copy, mirror):
+    risky = {"flush.messages": 1000, "unclean.leader.election.enable": "true"}
+    first = {"segment.ms": 60_000, "compression.type": "lz4", "delete.retention.ms": 3_600_000}
+    topic = topics.create(source, topics.unique("tuned"), 1, risky | first)
+    mirror.start(topic).wait_for_round(topic)
+    assert {f"{key}={value}" for key, value in first.items()} <= options_of(copy, topic)
+
+    for key, value in risky.items():
+        remark = f"{topic}: the source's {key}={value} is not copied. It would weaken durability"
+        mirror.wait_for_line(remark)
+        assert remark in mirror.ask("status", topic).stderr
+        assert f"{key}={value}" not in options_of(copy, topic)
+
+    ottla(source, "config", "set", "--topic", topic, "retention.ms=7200000", "delete.retention.ms=7200000")
+    ottla(source, "config", "unset", "--topic", topic, "compression.type")
+    mirror.wait_for_line(f"{topic} follows its source: no compression.type")
+    # A longer time for tombstones waits for a round.
+    mirror.wait_for_line(f"{topic} follows its source: delete.retention.ms=7200000")
+    assert {"retention.ms=7200000", "delete.retention.ms=7200000"} <= options_of(copy, topic)
+    assert "compression.type=lz4" not in options_of(copy, topic)
+
+
+def test_values_that_ottla_refuses_keep_no_topic_from_being_copied(java, keep, copy, new_mirror):
+    """Kafka 2.8 takes values that Kafka 4 and Ottla refuse."""
+    old = sources.with_zookeeper(keep)
+    sources.allow(old.cluster, sources.USER, "describe-configs", "--topic", "*")
+    refused = {"segment.bytes": 100_000, "cleanup.policy": "compact,compact", "message.format.version": "2.8"}
+    topic = topics.create(old.cluster, topics.unique("odd"), 1, refused)
+    topics.send(topics.producer(old.cluster), topic, range(10), key=b"key")
+
+    mirror = new_mirror(old.address, copy.address, old.login).start(topic)
+    topics.wait_until_copied(mirror, old.cluster, copy, topic)
+    mirror.wait_for_line("Ottla refuses the source's segment.bytes=100000. It stands for segment.bytes=1048576 here")
+    assert "no effect in Ottla" in mirror.wait_for_line("message.format.version=2.8")

@@ -38,8 +38,7 @@ def test_new_topics_partitions_options_and_starts_are_followed(source, copy, mir
 
     # The source keeps its records by a default of its broker.
     options = ottla(copy, "topic", "describe", first).stdout
-    assert {"retention.ms=-1", "max.message.bytes=12345"} <= set(options.split())
-    assert "segment.bytes" not in options
+    assert {"retention.ms=-1", "max.message.bytes=12345", f"segment.bytes={2 * MIB}"} <= set(options.split())
 
     second = topics.create(source, f"{prefix}-second", 2)
     ottla(source, "topic", "alter", first, "--partitions", 3)
@@ -203,7 +202,7 @@ def test_a_mirror_takes_nothing_of_producers_and_tools_leave_it_a_mirror(source,
     ottla(copy, "txn", "find-hanging", topic)
 
     file = tmp_path / "topics.toml"
-    file.write_text(f'[topics.{topic}]\npartitions = 1\nconfig = {{ retention.ms = "30d" }}\n')
+    file.write_text(f'[topics.{topic}]\npartitions = 1\nconfig = {{ min.insync.replicas = 1 }}\n')
     ottla(copy, "apply", "-f", file, "--yes")
     ottla(copy, "apply", "-f", file, "--exit-code")
     other_source = "mirror.source=other/AAAAAAAAAAAAAAAAAAAAAg"

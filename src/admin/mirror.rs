@@ -8,7 +8,7 @@
 //! - MI1. A record of the copy was below the source's high watermark at the same offset, with the
 //!   same bytes and the same outcome of its transaction, unless a command has listed that as aborted.
 //! - MI2. A record that the source still has, below the end of the copy, is in the copy, unless the
-//!   copy's own retention or compaction has removed it.
+//!   copy's compaction has removed it. A mirror has no retention of its own.
 //! - MI3. While a topic has `mirror.source`, only the mirror's call appends. Afterwards it never
 //!   does (`partition/mirror`).
 //! - MI4. The mirror never truncates, deletes a topic, or writes to the source. In doubt it stops
@@ -21,7 +21,8 @@
 //!
 //! # The way through the files
 //!
-//! 1. `layout` pairs the topics of both clusters, and `creation` makes the missing ones.
+//! 1. `layout` pairs the topics of both clusters, and `creation` makes the missing ones. `following`
+//!    keeps their options like those of the source, by the rules of `translation`.
 //! 2. For each leader at the source, a `copier` finds the `position` of its partitions, fetches,
 //!    and appends. `batches` decides what may be appended, and `requests` has the calls.
 //! 3. `rounds` copies the offsets of `groups`. `run` drives all these.
@@ -40,6 +41,7 @@ use crate::{Admin, Limits};
 mod batches;
 mod copier;
 mod creation;
+pub mod following;
 pub mod groups;
 mod layout;
 mod omissions;
@@ -49,6 +51,7 @@ mod requests;
 pub mod rounds;
 pub mod run;
 pub mod status;
+mod translation;
 pub mod trouble;
 pub mod verify;
 

@@ -210,7 +210,7 @@ pub async fn describe(
     Ok(described.configs.iter().map(read_setting).collect())
 }
 
-fn read_setting(config: &DescribeConfigsResourceResult) -> Setting {
+pub(super) fn read_setting(config: &DescribeConfigsResourceResult) -> Setting {
     let synonyms = config.synonyms.iter().map(|synonym| Synonym {
         name: synonym.name.to_string(),
         value: synonym.value.as_ref().map(Text::to_string),

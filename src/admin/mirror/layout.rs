@@ -1,6 +1,6 @@
 //! Pairs the topics of the source with their copies, by their names and their ids.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use super::trouble::{Failed, Step, Stop};
@@ -15,21 +15,9 @@ use crate::protocol::wire::Text;
 use crate::types::TopicId;
 use crate::{Admin, Error, cluster, options};
 
-/// The options whose effective values a new copy takes over. A source that keeps its records for
-/// ever by a default of its brokers would otherwise lose them here.
-pub(super) const COPIED_OPTIONS: [&str; 11] = [
-    "cleanup.policy",
-    "delete.retention.ms",
-    "max.compaction.lag.ms",
-    "max.message.bytes",
-    "message.timestamp.after.max.ms",
-    "message.timestamp.before.max.ms",
-    "message.timestamp.type",
-    "min.cleanable.dirty.ratio",
-    "min.compaction.lag.ms",
-    "retention.bytes",
-    "retention.ms",
-];
+/// The options of a copy that the mirror decides by.
+const READ_OPTIONS: [&str; 4] =
+    [SOURCE, "cleanup.policy", "delete.retention.ms", "retention.bytes"];
 
 /// The values of a topic's options, by their names.
 pub(super) type Options = BTreeMap<String, String>;
@@ -151,8 +139,7 @@ impl Topics {
         let mut topics = Topics::read(copy, Step::ReadCopy, names).await?;
 
         let names = Vec::from_iter(topics.by_name.keys().map(String::as_str));
-        let keys = [&COPIED_OPTIONS[..], &[SOURCE]].concat();
-        let described = options::of_topics(copy, &names, Some(&keys)).await;
+        let described = options::of_topics(copy, &names, Some(&READ_OPTIONS)).await;
         let mut described = described.map_err(|error| Step::ReadCopyOptions.failed(error))?;
 
         // A topic without options was deleted between the two requests.
@@ -225,6 +212,10 @@ impl Layout {
             }
         }
         Layout { source, copy, links, stopped, incomplete, skipped }
+    }
+
+    pub(super) fn linked_topics(&self) -> BTreeSet<&str> {
+        self.links.iter().map(|link| link.copy.topic.as_str()).collect()
     }
 
     pub(super) fn source_places(&self) -> Vec<&Place> {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::Clusters;
-use super::creation::SourceOptions;
+use super::following::SourceOptions;
 use super::groups::{Commits, Note};
 use super::layout::{Layout, Link, Options};
 use super::requests::{self, all_of};
@@ -62,7 +62,8 @@ pub(super) async fn early_deletions(
     let mut suspects = BTreeMap::<i64, Vec<(&Link, i64)>>::new();
     let now_ms = copy.wall_ms();
     for (link, copy_start) in layout.links.iter().zip(copy_starts).filter(|(_, start)| *start > 0) {
-        let original = at_source.get(&*link.source.topic).and_then(Option::as_ref);
+        let original =
+            at_source.get(&*link.source.topic).and_then(|known| Some(&known.as_ref()?.values));
         let own = &layout.copy.by_name[&*link.copy.topic].options;
         let bytes = original.and_then(|options| limit(options, "retention.bytes"));
         if bytes.is_some() && bytes == limit(own, "retention.bytes") {

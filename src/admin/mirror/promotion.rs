@@ -15,7 +15,7 @@ use super::position::{self, Located};
 use super::requests::{self, all_of};
 use super::rounds::{GroupOutcomes, Purpose, Round, not_yet, read_ends};
 use super::trouble::{Failed, Step};
-use super::{Clusters, Patterns, Settings, creation, retry};
+use super::{Clusters, Patterns, Settings, following, retry};
 use crate::client::fetch::LATEST;
 use crate::client::offsets::Isolation;
 use crate::config::mirror::SOURCE;
@@ -294,7 +294,7 @@ async fn whole_layout(clusters: &Clusters, settings: &Settings) -> Result<Layout
 }
 
 fn check_selected(layout: &Layout, settings: &Settings) -> Result<(), Failed> {
-    let linked = BTreeSet::from_iter(layout.links.iter().map(|link| link.copy.topic.as_str()));
+    let linked = layout.linked_topics();
     let is_unknown = |name: &&String| {
         !linked.contains(name.as_str()) && !layout.stopped.contains_key(name.as_str())
     };
@@ -341,10 +341,10 @@ async fn last_round(
     }
 
     let names = Vec::from_iter(settings.topics.0.iter().map(String::as_str));
-    let options = creation::read_options(&clusters.source, &names).await?;
+    let options = following::read_options(&clusters.source, &names).await?;
     let early_deletions = omissions::early_deletions(clusters, &round.layout, &options).await?;
     Ok(LastRound {
-        other_options: creation::differences(&round.layout, &options),
+        other_options: following::differences(&clusters.copy, &round.layout, &options).await?,
         early_deletions: early_deletions.into_values().collect(),
         groups: round.commit(&clusters.copy, settings, Purpose::Last).await?,
     })

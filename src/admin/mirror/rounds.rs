@@ -11,10 +11,11 @@
 
 use std::collections::BTreeMap;
 
-use super::creation::SourceOptions;
+use super::following::SourceOptions;
 use super::groups::{self, Commits, Group, GroupReader, Note, OWN_GROUP};
 use super::layout::{Layout, Options, Place};
 use super::requests::{self, all_of};
+use super::translation::TOMBSTONE_TIME;
 use super::trouble::{Failed, Step, Trouble};
 use super::{Clusters, Settings};
 use crate::client::fetch::LATEST;
@@ -205,12 +206,12 @@ pub(super) struct TombstoneDeadlines(BTreeMap<String, i64>);
 impl TombstoneDeadlines {
     /// `own` are the offsets of the mirror's own group.
     pub(super) fn new(layout: &Layout, own: &Commits, at_source: &SourceOptions) -> Self {
-        let kept_ms = |options: &Options| options.get("delete.retention.ms")?.parse::<i64>().ok();
+        let kept_ms = |options: &Options| options.get(TOMBSTONE_TIME)?.parse::<i64>().ok();
 
         let mut deadlines = BTreeMap::new();
         for (name, copy) in &layout.copy.by_name {
-            // The copy has the value that the source had at first. A longer one may have come too late.
-            let current = at_source.get(name).and_then(Option::as_ref).and_then(kept_ms);
+            // A longer time may have come too late, so the copy gets it only after a later round.
+            let current = at_source.get(name).and_then(|known| kept_ms(&known.as_ref()?.values));
             let shortest = current.into_iter().chain(kept_ms(&copy.options)).min();
             if let Some((note, kept_ms)) = Note::of_topic(own, name).zip(shortest) {
                 deadlines.insert(name.clone(), note.time_ms().saturating_add(kept_ms));

@@ -1,7 +1,7 @@
 //! `ottla mirror run`: watches the topics, keeps a copier for each leader at the source, and makes
 //! the rounds. All of that is one future, which may be dropped at any time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::ops::Range;
@@ -20,6 +20,7 @@ use super::{Clusters, Settings};
 use crate::Admin;
 use crate::cluster::PartitionId;
 use crate::env::erased::Boxed;
+use crate::options::Changes;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::fetch_response::PartitionData;
 use crate::types::{Instant, TopicIdPartition};
@@ -52,6 +53,11 @@ pub enum Event {
         topic: String,
         partitions: usize,
     },
+    /// A copy has got the options that its source has now.
+    OptionsChanged {
+        topic: String,
+        changes: Changes,
+    },
     Warning(String),
     /// The copy is about to pass offsets that the source has deleted.
     LossAccepted {
@@ -81,6 +87,7 @@ pub struct Progress {
 enum Job {
     Topics,
     NewCopies,
+    Options,
     Starts,
     Rounds,
 }
@@ -125,6 +132,20 @@ struct Confirmed {
 struct Lasting {
     since: Instant,
     trouble: Trouble,
+}
+
+/// The warnings of one job's last pass.
+#[derive(Default)]
+struct Warnings(BTreeSet<String>);
+
+impl Warnings {
+    /// Reports each warning once, when it appears.
+    fn report(&mut self, mirror: &Mirror, current: BTreeSet<String>) {
+        for warning in current.difference(&self.0) {
+            mirror.report(Event::Warning(warning.clone()));
+        }
+        self.0 = current;
+    }
 }
 
 impl Lasting {
@@ -196,7 +217,7 @@ impl Mirror {
             let patience = if *job == Job::Rounds { ROUND_PATIENCE } else { PATIENCE };
             progress.failures.extend(failure.text(patience, now).map(|text| match job {
                 Job::Rounds => format!("the offsets of groups are not copied: {text}"),
-                Job::Topics | Job::NewCopies | Job::Starts => text,
+                Job::Topics | Job::NewCopies | Job::Options | Job::Starts => text,
             }));
         }
 

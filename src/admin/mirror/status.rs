@@ -14,7 +14,7 @@ use super::position::{self, BatchReader, Located, ReadBatch};
 use super::requests::{self, Wanted};
 use super::rounds::TombstoneDeadlines;
 use super::trouble::{Failed, Step, Trouble};
-use super::{Clusters, Patterns, creation, retry};
+use super::{Clusters, Patterns, following, retry};
 use crate::Admin;
 use crate::client::fetch::LATEST;
 use crate::client::offsets::Isolation;
@@ -112,8 +112,8 @@ async fn inspect(clusters: &Clusters, names: &Patterns) -> Result<(Status, bool)
 
     let at_source = rows.keys().filter(|name| layout.source.by_name.contains_key(*name));
     let options =
-        creation::read_options(source, &Vec::from_iter(at_source.map(String::as_str))).await?;
-    let mut warnings = creation::differences(&layout, &options);
+        following::read_options(source, &Vec::from_iter(at_source.map(String::as_str))).await?;
+    let mut warnings = following::differences(copy, &layout, &options).await?;
     let Unmirrored { namesakes, absent } = Unmirrored::of(&layout, &own);
     warnings.extend(namesakes.into_iter().chain(absent));
     match omissions::early_deletions(clusters, &layout, &options).await {

@@ -17,7 +17,7 @@ use super::promotion::Selection;
 use super::requests::{self, Fetch, Wanted};
 use super::rounds::not_yet;
 use super::trouble::{Failed, Step, Stop, Trouble};
-use super::{Clusters, Patterns, creation, omissions, retry};
+use super::{Clusters, Patterns, following, omissions, retry};
 use crate::client::CallError;
 use crate::client::aborted::AbortedTransactions;
 use crate::client::fetch::{EARLIEST, LATEST};
@@ -81,7 +81,8 @@ pub async fn verify(
     let names = Patterns(Selection::read(copy, names).await?.all());
     let layout = retry(copy, || Layout::read(clusters, &names)).await?;
     let options =
-        creation::read_options(source, &Vec::from_iter(names.0.iter().map(String::as_str))).await?;
+        following::read_options(source, &Vec::from_iter(names.0.iter().map(String::as_str)))
+            .await?;
     let early_deletions = || async {
         omissions::early_deletions(clusters, &Layout::read(clusters, &names).await?, &options).await
     };
@@ -98,7 +99,7 @@ pub async fn verify(
         let compacts = |options: &Options| {
             options.get("cleanup.policy").is_none_or(|policy| policy.contains("compact"))
         };
-        let at_source = options.get(name).and_then(Option::as_ref);
+        let at_source = options.get(name).and_then(|known| Some(&known.as_ref()?.values));
         let may_be_compacted = at_source.is_none_or(compacts) || compacts(&topic.options);
 
         for (index, place) in original.places.iter().enumerate() {

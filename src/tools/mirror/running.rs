@@ -8,8 +8,8 @@ use std::time::Duration;
 use clap::Args;
 use indicatif::HumanDuration;
 use ottla_admin::Admin;
-use ottla_admin::mirror::Settings;
 use ottla_admin::mirror::run::{Event, Mirror, Progress};
+use ottla_admin::mirror::{Settings, following};
 use ottla_admin::words::{examples, plural};
 use ottla_base::env::Env;
 use ottla_base::env::net::Net;
@@ -127,6 +127,10 @@ fn print_event(event: Event) {
     match event {
         Event::Created { topic, partitions } => {
             let line = format!("{topic} is mirrored, with {}", plural(partitions, "partition"));
+            output::print_line(&visible(&line));
+        }
+        Event::OptionsChanged { topic, changes } => {
+            let line = format!("{topic} follows its source: {}", following::listed(&changes));
             output::print_line(&visible(&line));
         }
         Event::Warning(line) => output::warn(&line),

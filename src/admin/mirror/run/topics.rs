@@ -1,32 +1,47 @@
-//! Keeps the topics of a running mirror like those of the source: their partitions, and their starts.
+//! Keeps the topics of a running mirror like those of the source: their partitions, options and starts.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
 
-use super::{Event, Job, Mirror};
+use super::{Event, Job, Mirror, Warnings};
 use crate::client::fetch::LATEST;
 use crate::client::offsets::Isolation;
-use crate::mirror::creation::{self, SourceOptions};
+use crate::mirror::creation;
+use crate::mirror::following::{self, Applied, Differences, SourceOptions};
 use crate::mirror::groups::{self, Commits, Note, OWN_GROUP};
 use crate::mirror::layout::{Layout, Place};
 use crate::mirror::requests::{self, all_of};
 use crate::mirror::rounds::{TombstoneDeadlines, not_yet};
+use crate::mirror::translation::TOMBSTONE_TIME;
 use crate::mirror::trouble::{Failed, Step};
+use crate::options::Changes;
 use crate::types::Instant;
 
 /// The topics are read no more often, however many requests fail.
 const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(500);
-/// Each refused DescribeConfigs leaves a line in the log of the source.
-const OPTIONS_INTERVAL: Duration = Duration::from_secs(300);
+/// The options are compared once in the time of so many rounds.
+const ROUNDS_PER_COMPARISON: u32 = 6;
+/// Each refused DescribeConfigs leaves a line in the log of the source, so it is repeated rarely.
+const REFUSED_OPTIONS_INTERVAL: Duration = Duration::from_secs(300);
 
 pub(super) struct TopicWatch<'a> {
     mirror: &'a Mirror,
     source_options: SourceOptions,
     options_read_at: Instant,
-    /// The warnings of the last refresh. Each is reported when it appears.
-    warnings: BTreeSet<String>,
+    refused_options_read_at: Instant,
+    /// Whether `source_options` has been read since the copies were last compared with it.
+    has_new_options: bool,
+    /// By topic, a longer `delete.retention.ms` that waits for a round.
+    held_back: BTreeMap<String, HeldBack>,
+    topic_warnings: Warnings,
+    option_warnings: Warnings,
     is_first: bool,
+}
+
+struct HeldBack {
+    kept_ms: i64,
+    seen_at_ms: i64,
 }
 
 impl<'a> TopicWatch<'a> {
@@ -35,7 +50,11 @@ impl<'a> TopicWatch<'a> {
             mirror,
             source_options: SourceOptions::new(),
             options_read_at: mirror.clusters.copy.now(),
-            warnings: BTreeSet::new(),
+            refused_options_read_at: mirror.clusters.copy.now(),
+            has_new_options: false,
+            held_back: BTreeMap::new(),
+            topic_warnings: Warnings::default(),
+            option_warnings: Warnings::default(),
             is_first: true,
         }
     }
@@ -70,13 +89,16 @@ impl<'a> TopicWatch<'a> {
             // The broker that has answered may not know the new partitions yet.
             self.mirror.state().wants_layout |= !layout.incomplete.is_empty();
         }
-        for warning in warnings.difference(&self.warnings) {
-            self.mirror.report(Event::Warning(warning.clone()));
-        }
-        self.warnings = warnings;
+        self.topic_warnings.report(self.mirror, warnings);
 
         let mut own = groups::own_commits(&clusters.copy).await?;
         self.note_empty_copies(&mut layout, &mut own).await?;
+        if self.has_new_options {
+            let followed = self.follow_options(&layout, &own).await;
+            self.has_new_options = followed.is_err() || !layout.incomplete.is_empty();
+            self.mirror.on_job(Job::Options, followed);
+        }
+
         let deadlines = TombstoneDeadlines::new(&layout, &own, &self.source_options);
         self.mirror.publish(layout, deadlines);
 
@@ -86,9 +108,15 @@ impl<'a> TopicWatch<'a> {
 
     async fn read_options(&mut self, layout: &Layout) -> Result<(), Failed> {
         let source = &self.mirror.clusters.source;
-        if source.now().since(self.options_read_at) >= OPTIONS_INTERVAL {
-            self.source_options.clear();
-            self.options_read_at = source.now();
+        let now = source.now();
+        let interval = self.mirror.settings.round_interval * ROUNDS_PER_COMPARISON;
+        if now.since(self.options_read_at) >= interval {
+            self.source_options.retain(|_, options| options.is_none());
+            self.options_read_at = now;
+        }
+        if now.since(self.refused_options_read_at) >= REFUSED_OPTIONS_INTERVAL {
+            self.source_options.retain(|_, options| options.is_some());
+            self.refused_options_read_at = now;
         }
 
         // A new copy gets the options that its source has now.
@@ -96,9 +124,63 @@ impl<'a> TopicWatch<'a> {
         let names = layout.source.by_name.keys().map(String::as_str);
         let unknown = Vec::from_iter(names.filter(|name| !self.source_options.contains_key(*name)));
 
-        let options = creation::read_options(source, &unknown).await?;
+        let options = following::read_options(source, &unknown).await?;
+        self.has_new_options |= !options.is_empty();
         self.source_options.extend(options);
         Ok(())
+    }
+
+    /// `own` are the offsets of the mirror's own group.
+    async fn follow_options(&mut self, layout: &Layout, own: &Commits) -> Result<(), Failed> {
+        let copy = &self.mirror.clusters.copy;
+        let Differences { mut changes, remarks } =
+            Differences::read(copy, layout, &self.source_options).await?;
+        self.hold_back_tombstone_times(layout, own, &mut changes);
+
+        let mut warnings = BTreeSet::from_iter(remarks);
+        for (topic, changes) in changes.into_iter().filter(|(_, changes)| !changes.is_empty()) {
+            let Applied { changes, failures } =
+                following::apply(copy, layout, &topic, changes).await;
+            if !changes.is_empty() {
+                self.mirror.report(Event::OptionsChanged { topic, changes });
+            }
+
+            for failed in failures {
+                // The next topic would wait for the same timeout.
+                if failed.is_transient() {
+                    return Err(failed);
+                }
+                warnings.insert(failed.to_string());
+            }
+        }
+        self.option_warnings.report(self.mirror, warnings);
+        Ok(())
+    }
+
+    /// The source may remove the tombstones that it has now by its earlier, shorter time. So the copy
+    /// keeps that time, and with it its deadline, until a later round has ended.
+    fn hold_back_tombstone_times(
+        &mut self,
+        layout: &Layout,
+        own: &Commits,
+        changes: &mut BTreeMap<String, Changes>,
+    ) {
+        let now_ms = self.mirror.clusters.copy.wall_ms();
+        let mut before = std::mem::take(&mut self.held_back);
+
+        for (topic, changes) in changes {
+            let number = |value: Option<&String>| value?.trim().parse::<i64>().ok();
+            let at_copy = number(layout.copy.by_name[topic].options.get(TOMBSTONE_TIME));
+            let wanted = number(changes.get(TOMBSTONE_TIME).and_then(Option::as_ref));
+            let Some(kept_ms) = wanted.filter(|_| wanted > at_copy) else { continue };
+
+            let earlier = before.remove(topic).filter(|held| held.kept_ms == kept_ms);
+            let held = earlier.unwrap_or(HeldBack { kept_ms, seen_at_ms: now_ms });
+            if Note::of_topic(own, topic).is_none_or(|note| note.time_ms() <= held.seen_at_ms) {
+                changes.remove(TOMBSTONE_TIME);
+            }
+            self.held_back.insert(topic.clone(), held);
+        }
     }
 
     fn warnings_of(&self, layout: &Layout) -> BTreeSet<String> {
@@ -121,16 +203,17 @@ impl<'a> TopicWatch<'a> {
         let mut has_changed = false;
         for name in &layout.incomplete {
             let Some(options) = self.source_options.get(name) else { continue };
+            let values = options.as_ref().map(|translated| &translated.values);
             let copy = &self.mirror.clusters.copy;
 
-            match creation::complete(copy, layout, name, options.as_ref()).await {
+            match creation::complete(copy, layout, name, values).await {
                 Ok(false) => {}
                 Ok(true) => {
                     has_changed = true;
                     let partitions = layout.source.by_name[name].places.len();
                     self.mirror.report(Event::Created { topic: name.clone(), partitions });
                     if options.is_none() && !layout.copy.by_name.contains_key(name) {
-                        warnings.insert(creation::unreadable_options(name));
+                        warnings.insert(following::unreadable(name));
                     }
                 }
                 Err(failed) => {
