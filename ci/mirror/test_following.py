@@ -99,3 +99,21 @@ def test_values_that_ottla_refuses_keep_no_topic_from_being_copied(java, keep, c
     topics.wait_until_copied(mirror, old.cluster, copy, topic)
     mirror.wait_for_line("Ottla refuses the source's segment.bytes=100000. It stands for segment.bytes=1048576 here")
     assert "no effect in Ottla" in mirror.wait_for_line("message.format.version=2.8")
+
+
+@pytest.mark.parametrize("suffix", ["counts-repartition", "KTABLE-FK-JOIN-SUBSCRIPTION-RESPONSE-0000000014-topic"])
+def test_a_purge_of_kafka_streams_may_overtake_the_mirror(source, copy, mirror, suffix):
+    topic = topics.create(source, f"{topics.unique('app')}-{suffix}")
+    topics.write(source, topic, range(5))
+    topics.wait_until_copied(mirror.start(topic), source, copy, topic)
+    mirror.wait_for_round(topic)
+    mirror.stop()
+
+    for first in (5, 10):
+        topics.write(source, topic, range(first, first + 5))
+    ottla(source, "topic", "trim", topic, "--before", 10, "--yes")
+    assert "has deleted the offsets" not in mirror.ask("status", topic, code=None).stderr
+
+    topics.wait_until_copied(mirror.start(topic), source, copy, topic)
+    assert topics.records(copy, topic) == topics.records(source, topic)
+    assert "warning" not in mirror.printed()

@@ -277,8 +277,9 @@ impl<'a> Copier<'a> {
             high_watermark: data.high_watermark,
             may_lack_tombstones: !records.is_empty() && self.mirror.may_lack_tombstones(link),
         };
+        let accepts_loss = self.mirror.settings.accepts_loss || link.source.is_purged_by_streams();
         let chunk = match batches::next_chunk(position, &response) {
-            Err(Stop::RecordsDeleted { next, .. }) if self.mirror.settings.accepts_loss => {
+            Err(Stop::RecordsDeleted { next, .. }) if accepts_loss => {
                 self.pass_loss(link, position, next).await?
             }
             chunk => chunk?,
@@ -308,6 +309,9 @@ impl<'a> Copier<'a> {
             chunk.push(&abort_marker(producer, chunk.next.end, self.copy().wall_ms()));
         }
         chunk.fill_to(next);
+        if link.source.is_purged_by_streams() {
+            return Ok(chunk);
+        }
 
         let aborted = open.iter().map(|producer| OpenTransaction::of(&link.copy, producer));
         self.mirror.report(Event::LossAccepted {

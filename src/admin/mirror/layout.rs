@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use super::trouble::{Failed, Step, Stop};
-use super::{Clusters, Patterns};
+use super::{Clusters, Patterns, matches};
 use crate::client::read_topic;
 use crate::cluster::PartitionId;
 use crate::config::mirror::{MirrorSource, SOURCE};
@@ -18,6 +18,14 @@ use crate::{Admin, Error, cluster, options};
 /// The options of a copy that the mirror decides by.
 const READ_OPTIONS: [&str; 4] =
     [SOURCE, "cleanup.policy", "delete.retention.ms", "retention.bytes"];
+
+/// Kafka Streams names its repartition topics so, also those of joins by a foreign key.
+const REPARTITION_TOPICS: [&str; 4] = [
+    "*-repartition",
+    "*-subscription-registration-topic",
+    "*-subscription-response-topic",
+    "*-KTABLE-FK-JOIN-SUBSCRIPTION-*-topic",
+];
 
 /// The values of a topic's options, by their names.
 pub(super) type Options = BTreeMap<String, String>;
@@ -74,6 +82,12 @@ pub(super) struct Layout {
 impl Place {
     pub(super) fn id(&self) -> PartitionId {
         (self.topic.to_string(), self.index)
+    }
+
+    /// Whether Kafka Streams deletes the records of this partition as soon as it has processed them.
+    /// That may overtake a mirror that has caught up, and loses nothing that anybody will read.
+    pub(super) fn is_purged_by_streams(&self) -> bool {
+        REPARTITION_TOPICS.iter().any(|pattern| matches(pattern, &self.topic))
     }
 
     pub(super) fn known_leader(&self) -> Result<i32, Error> {

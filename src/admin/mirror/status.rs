@@ -13,7 +13,7 @@ use super::omissions::{self, Unmirrored};
 use super::position::{self, BatchReader, Located, ReadBatch};
 use super::requests::{self, Wanted};
 use super::rounds::TombstoneDeadlines;
-use super::trouble::{Failed, Step, Trouble};
+use super::trouble::{Failed, Step, Stop, Trouble};
 use super::{Clusters, Patterns, following, retry};
 use crate::Admin;
 use crate::client::fetch::LATEST;
@@ -175,8 +175,10 @@ async fn check_next_batches(
         let may_lack_tombstones = deadlines.has_passed(&link.copy.topic, source.wall_ms());
 
         let response = Response { records, high_watermark: bounds.source_end, may_lack_tombstones };
-        if let Err(stop) = batches::next_chunk(*position, &response) {
-            located.position = Err(Trouble::from(stop));
+        match batches::next_chunk(*position, &response) {
+            Err(Stop::RecordsDeleted { .. }) if link.source.is_purged_by_streams() => {}
+            Err(stop) => located.position = Err(Trouble::from(stop)),
+            Ok(_) => {}
         }
     };
 
