@@ -117,3 +117,53 @@ def test_a_purge_of_kafka_streams_may_overtake_the_mirror(source, copy, mirror, 
     topics.wait_until_copied(mirror.start(topic), source, copy, topic)
     assert topics.records(copy, topic) == topics.records(source, topic)
     assert "warning" not in mirror.printed()
+
+
+def test_a_deleted_topic_holds_no_group_and_no_command_up(source, copy, mirror):
+    prefix = topics.unique("routine")
+    orders, kept, dropped = (topics.create(source, f"{prefix}-{name}") for name in ("orders", "kept", "dropped"))
+    for topic in (orders, kept):
+        topics.write(source, topic, range(10))
+    topics.wait_until_copied(mirror.start(f"{prefix}-*"), source, copy, orders, kept, dropped)
+
+    ottla(source, "topic", "delete", kept, dropped, "--yes")
+    topics.commit(source, prefix, orders, 7)
+    mirror.wait_until("the offset", lambda: topics.commits(copy, prefix, orders) == [(7, "")])
+    mirror.wait_for_round(orders)
+    assert "the source has no such topic any more" in mirror.ask("status", f"{prefix}-*").stderr
+
+    mirror.ask("failover", dropped, "--yes")
+    assert [row["topic"] for row in mirror.rows("verify", f"{prefix}-*")] == [orders]
+    outcomes = {row["name"]: row["outcome"] for row in mirror.rows("promote", f"{prefix}-*")}
+    assert (outcomes[orders], outcomes[kept]) == ("promoted", "promoted")
+    assert topics.numbers(topics.records(copy, kept)) == list(range(10))
+
+
+def test_topics_in_lasting_trouble_hold_no_group_up(source, copy, new_mirror):
+    prefix = topics.unique("mixed")
+    names = ("orders", "again", "hidden", "unreadable")
+    orders, again, hidden, unreadable = (topics.create(source, f"{prefix}-{name}") for name in names)
+    for topic in (orders, unreadable):
+        topics.write(source, topic, range(10))
+    source.add_user(prefix, "secret")
+    sources.allow(source, prefix, "read,describe", "--topic", "*", "--group", "*")
+    login = sources.password_login("SASL_PLAINTEXT", "SCRAM-SHA-512", prefix, "secret")
+    mirror = new_mirror(source.at("SASL"), copy.address, login).start(f"{prefix}-*")
+    mirror.wait_for_round(f"{prefix}-*")
+
+    ottla(source, "topic", "delete", again, "--yes")
+    topics.create(source, again)
+    ottla(source, "acl", "deny", "--user", prefix, "--operation", "all", "--topic", hidden)
+    ottla(source, "acl", "deny", "--user", prefix, "--operation", "read", "--topic", unreadable)
+    mirror.wait_for_line("The user needs Read on the topic")
+
+    topics.commit(source, prefix, orders, 7)
+    mirror.wait_until("the offset", lambda: topics.commits(copy, prefix, orders) == [(7, "")])
+    for topic in (again, hidden, unreadable):
+        assert f"the offsets of groups are copied without waiting for {topic}" in mirror.printed()
+
+    status = mirror.ask("status", f"{prefix}-*", code=10).stderr
+    assert f"{again}: the topic was deleted and created again" in status
+    assert f"{hidden}: the source has no such topic, or its user lacks Read on it" in status
+    assert f"{unreadable}-0: reading the source" in status
+    mirror.ask("promote", f"{prefix}-*", "--yes", code=4)

@@ -139,7 +139,7 @@ groups:
         labels: { severity: critical }
         annotations: { summary: "A transaction does not end, and read_committed consumers wait. Run ottla cluster health." }
       - alert: OttlaMirrorStalled
-        # The processes of `ottla mirror run --metrics` belong in a job of their own. A partition that stops holds the rounds back.
+        # The processes of `ottla mirror run --metrics` belong in a job of their own. A round counts only if no partition has stopped.
         expr: ottla_mirror_round_age_seconds > 300 or up{job="ottla-mirror"} == 0
         for: 1m
         labels: { severity: warning }

@@ -15,7 +15,7 @@
 //!   the partition, and says why.
 //! - MI5. No id that this cluster gives to a producer equals a mirrored one (`protocol/mirror`).
 //! - MI6. A group's offset is copied only after all that was written to mirrored topics before its
-//!   commit is stable in the copy.
+//!   commit is stable in the copy, except in topics that `run` has reported as left out.
 //! - MI7. After a promotion or a failover has succeeded, no mirrored transaction is open. After a
 //!   promotion, the copy has all that the source had at the last check.
 //!

@@ -183,7 +183,19 @@ impl Layout {
             );
             return Err(Step::ReadSource.failed(Error::Conflict(why)));
         }
-        Ok(Layout::pair(source, copy))
+
+        let mut layout = Layout::pair(source, copy);
+        let missing = layout.stopped.iter().filter(|(_, stop)| **stop == Stop::NoTopic);
+        let missing = Vec::from_iter(missing.map(|(name, _)| name.clone()));
+        for name in deleted_among(&clusters.source, &missing).await? {
+            layout.stopped.insert(name, Stop::Deleted);
+        }
+        Ok(layout)
+    }
+
+    /// The mirrors whose source has been deleted. They keep their records, and hold nothing up.
+    pub(super) fn deleted(&self) -> impl Iterator<Item = &String> {
+        self.stopped.iter().filter(|(_, stop)| **stop == Stop::Deleted).map(|(name, _)| name)
     }
 
     fn pair(source: Topics, copy: Topics) -> Layout {
@@ -239,6 +251,20 @@ impl Layout {
     pub(super) fn copy_places(&self) -> Vec<&Place> {
         self.links.iter().map(|link| &link.copy).collect()
     }
+}
+
+/// The topics among `names` that the source does not have. A list of all topics also lacks those that
+/// the user may not describe, but a request by name is refused for them.
+pub(super) async fn deleted_among(source: &Admin, names: &[String]) -> Result<Vec<String>, Failed> {
+    if names.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let metadata = cluster::metadata(source, Some(names)).await;
+    let topics = metadata.map_err(|error| Step::ReadSource.failed(error))?.topics;
+    let unknown = ErrorCode::UnknownTopicOrPartition.code();
+    let deleted = topics.iter().filter(|topic| topic.error_code == unknown);
+    Ok(deleted.filter_map(|topic| Some(topic.name.as_ref()?.to_string())).collect())
 }
 
 fn check_identity(

@@ -13,7 +13,7 @@ use super::layout::{Layout, Place, Topics};
 use super::omissions::{self, Unmirrored};
 use super::position::{self, Located};
 use super::requests::{self, all_of};
-use super::rounds::{GroupOutcomes, Purpose, Round, not_yet, read_ends};
+use super::rounds::{Ends, GroupOutcomes, Purpose, Round, Stability, not_yet};
 use super::trouble::{Failed, Step};
 use super::{Clusters, Patterns, Settings, following, retry};
 use crate::client::fetch::LATEST;
@@ -59,6 +59,8 @@ pub struct Selection {
 pub struct Promotion {
     pub selection: Selection,
     pub groups: GroupOutcomes,
+    /// The source has deleted these topics, so nothing shows whether their copies are whole.
+    pub deleted: Vec<String>,
     pub warnings: Vec<String>,
     /// What the operator must accept before the promotion is executed.
     pub doubts: Vec<String>,
@@ -70,6 +72,7 @@ pub struct Promotion {
 struct LastRound {
     other_options: Vec<String>,
     early_deletions: Vec<String>,
+    deleted: Vec<String>,
     groups: GroupOutcomes,
 }
 
@@ -191,8 +194,14 @@ impl Promotion {
         ends.extend(noted.map(|(id, commit)| (id.clone(), commit.offset)));
 
         let groups = GroupOutcomes::default();
-        let mut promotion =
-            Promotion { selection, groups, warnings: Vec::new(), doubts: Vec::new(), ends };
+        let mut promotion = Promotion {
+            selection,
+            groups,
+            deleted: Vec::new(),
+            warnings: Vec::new(),
+            doubts: Vec::new(),
+            ends,
+        };
         if promotion.selection.mirrors.is_empty() {
             return Ok(promotion);
         }
@@ -207,7 +216,7 @@ impl Promotion {
         let settings = Settings { topics, ..settings.clone() };
         let idle_ends = wait_until_idle(clusters, &settings).await?;
         let last_round = || last_round(clusters, &settings, &idle_ends);
-        let LastRound { other_options, early_deletions, groups } =
+        let LastRound { other_options, early_deletions, deleted, groups } =
             retry(copy, last_round).await.map_err(into_refusal)?;
 
         promotion.warnings.extend(other_options);
@@ -219,6 +228,7 @@ impl Promotion {
             ));
         }
         promotion.groups = groups;
+        promotion.deleted = deleted;
         promotion.ends.extend(idle_ends);
         Ok(promotion)
     }
@@ -246,7 +256,8 @@ impl Promotion {
     async fn moved(&self, clusters: &Clusters, names: &[String]) -> Result<Vec<String>, Failed> {
         let source = &clusters.source;
         let topics = Topics::read(source, Step::ReadSource, &Patterns(names.to_vec())).await?;
-        let is_missing = |name: &&String| !topics.by_name.contains_key(*name);
+        let is_missing =
+            |name: &&String| !topics.by_name.contains_key(*name) && !self.deleted.contains(name);
         if let Some(name) = self.selection.mirrors.iter().find(is_missing) {
             return Err(not_yet(format!("the source no longer shows the topic {name}")));
         }
@@ -266,7 +277,8 @@ impl Promotion {
 /// producers that have just been stopped begin that time again.
 async fn wait_until_idle(clusters: &Clusters, settings: &Settings) -> Result<Offsets, Failed> {
     let source = &clusters.source;
-    let read = || async { read_ends(source, &whole_layout(clusters, settings).await?).await };
+    let read =
+        || async { Ends::read(source, &whole_layout(clusters, settings).await?).await.of_all() };
 
     let began = source.now();
     let mut ends = retry(source, read).await.map_err(into_refusal)?;
@@ -275,9 +287,10 @@ async fn wait_until_idle(clusters: &Clusters, settings: &Settings) -> Result<Off
         source.sleep(settings.idle_time / LOOKS).await;
 
         let current = retry(source, read).await.map_err(into_refusal)?;
-        if current != ends {
+        let moved = differing(&ends, &current);
+        if !moved.is_empty() {
             if source.now().since(began) >= settings.idle_time {
-                return Err(still_written(differing(&ends, &current)));
+                return Err(still_written(moved));
             }
             ends = current;
             idle_since = source.now();
@@ -311,8 +324,12 @@ async fn last_round(
 ) -> Result<LastRound, Failed> {
     let round = Round::begin(clusters, settings, Purpose::Last).await?;
     check_selected(&round.layout, settings)?;
-    if round.ends != *idle_ends {
-        return Err(still_written(differing(idle_ends, &round.ends)));
+    if let Some(failed) = round.unread.values().next() {
+        return Err(failed.clone());
+    }
+    let moved = differing(idle_ends, &round.ends);
+    if !moved.is_empty() {
+        return Err(still_written(moved));
     }
 
     let active = round.groups.iter().filter(|(_, group)| group.has_members);
@@ -336,8 +353,12 @@ async fn last_round(
         }
     }
 
-    if let Some(place) = round.first_unstable(&clusters.copy, &round.layout.copy_places()).await? {
-        return Err(not_yet(format!("{place} has an open transaction. End it at the source")));
+    let copies = round.layout.copy_places();
+    let stability = all_of(&copies, round.stability(&clusters.copy, &copies).await)?;
+    for (place, stability) in copies.iter().zip(stability) {
+        if let Stability::Until(_) = stability {
+            return Err(not_yet(format!("{place} has an open transaction. End it at the source")));
+        }
     }
 
     let names = Vec::from_iter(settings.topics.0.iter().map(String::as_str));
@@ -346,6 +367,7 @@ async fn last_round(
     Ok(LastRound {
         other_options: following::differences(&clusters.copy, &round.layout, &options).await?,
         early_deletions: early_deletions.into_values().collect(),
+        deleted: round.layout.deleted().cloned().collect(),
         groups: round.commit(&clusters.copy, settings, Purpose::Last).await?,
     })
 }

@@ -7,22 +7,27 @@
 //! 4. It commits the offsets, and a note with its own time.
 //!
 //! So a program that reads one topic and writes another may repeat work after a failover, but it
-//! skips none.
+//! skips none. That does not hold for a topic which the round leaves out, because it was deleted or
+//! is in lasting trouble. Such a topic keeps its older note, by which the commands name it.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::following::SourceOptions;
 use super::groups::{self, Commits, Group, GroupReader, Note, OWN_GROUP};
 use super::layout::{Layout, Options, Place};
-use super::requests::{self, all_of};
+use super::requests::{self, Results};
 use super::translation::TOMBSTONE_TIME;
-use super::trouble::{Failed, Step, Trouble};
+use super::trouble::{Failed, Step, Stop, Trouble};
 use super::{Clusters, Settings};
 use crate::client::fetch::LATEST;
 use crate::client::offsets::Isolation;
 use crate::offsets::Offsets;
 use crate::protocol::error::ErrorCode;
 use crate::{Admin, Error};
+
+/// Rounds leave a topic out when it has been in trouble for so long. An election takes less.
+pub(super) const TROUBLE_PATIENCE: Duration = Duration::from_secs(20);
 
 /// A coordinator answers so if the group has members, or is of a type without such offsets.
 const GROUP_IN_USE: [ErrorCode; 5] = [
@@ -39,6 +44,22 @@ pub(super) struct Round {
     pub groups: BTreeMap<String, Group>,
     pub layout: Layout,
     pub ends: Offsets,
+    /// The topics whose ends are unknown. The round must not be committed with any of them.
+    pub unread: BTreeMap<String, Failed>,
+}
+
+/// The source's ends of the mirrored partitions.
+pub(super) struct Ends {
+    offsets: Offsets,
+    /// The selected topics that are not being copied, or that have a partition without a known end.
+    unread: BTreeMap<String, Failed>,
+}
+
+/// Whether a partition of the copy has all that a round waits for.
+pub(super) enum Stability {
+    Stable,
+    /// Its last stable offset is before the round's end.
+    Until(i64),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -77,7 +98,7 @@ impl Round {
 
         let mut groups = reader.read(&settings.groups).await?;
         let layout = Layout::read(clusters, &settings.topics).await?;
-        let ends = read_ends(&clusters.source, &layout).await?;
+        let Ends { offsets: ends, unread } = Ends::read(&clusters.source, &layout).await;
 
         // With an offset behind the end, consumers would begin again at the start of the copy.
         for group in groups.values_mut() {
@@ -86,28 +107,40 @@ impl Round {
                 .retain(|id, commit| ends.get(id).is_some_and(|end| commit.offset <= *end));
         }
         groups.retain(|_, group| !group.commits.is_empty());
-        Ok(Round { began_ms, groups, layout, ends })
+        Ok(Round { began_ms, groups, layout, ends, unread })
     }
 
-    /// The first of `copies` whose last stable offset is before the round's end.
-    pub(super) async fn first_unstable<'a>(
-        &self,
-        copy: &Admin,
-        copies: &[&'a Place],
-    ) -> Result<Option<&'a Place>, Failed> {
+    /// The round then neither waits for the topic, nor copies offsets in it.
+    pub(super) fn leave_out(&mut self, name: &str) {
+        self.unread.remove(name);
+        self.layout.links.retain(|link| link.copy.topic != name);
+        self.ends.retain(|(topic, _), _| topic != name);
+
+        for group in self.groups.values_mut() {
+            group.commits.retain(|(topic, _), _| topic != name);
+        }
+        self.groups.retain(|_, group| !group.commits.is_empty());
+    }
+
+    /// One result for each of `copies`. The round may be committed only if all are stable.
+    pub(super) async fn stability(&self, copy: &Admin, copies: &[&Place]) -> Results<Stability> {
         let committed = Isolation::ReadCommitted;
-        let stable = requests::offsets(copy, Step::ReadCopy, copies, LATEST, committed).await;
-        let mut stable = copies.iter().copied().zip(all_of(copies, stable)?);
-        if let Some((place, _)) = stable.find(|(place, offset)| *offset < self.ends[&place.id()]) {
-            return Ok(Some(place));
+        let offsets = requests::offsets(copy, Step::ReadCopy, copies, LATEST, committed).await;
+        let compare = |(place, offset): (&&Place, Result<i64, Failed>)| match offset? {
+            offset if offset < self.ends[&place.id()] => Ok(Stability::Until(offset)),
+            _ => Ok(Stability::Stable),
+        };
+        let all = Vec::from_iter(copies.iter().zip(offsets).map(compare));
+        if !all.iter().all(|stability| matches!(stability, Ok(Stability::Stable))) {
+            return all;
         }
 
         // After a failover the copy's own records reach the end, and they are other ones.
-        let are_mirrors = all_of(copies, requests::are_mirrors(copy, copies).await)?;
-        match copies.iter().zip(are_mirrors).find(|(_, is_mirror)| !is_mirror) {
-            Some((place, _)) => Err(not_yet(format!("{place} has just been promoted"))),
-            None => Ok(None),
-        }
+        let check = |is_mirror: Result<bool, Failed>| match is_mirror? {
+            true => Ok(Stability::Stable),
+            false => Err(not_yet("it has just been promoted".to_owned())),
+        };
+        requests::are_mirrors(copy, copies).await.into_iter().map(check).collect()
     }
 
     /// Offsets only move forward. A group that fails does not keep the others back.
@@ -117,6 +150,8 @@ impl Round {
         settings: &Settings,
         purpose: Purpose,
     ) -> Result<GroupOutcomes, Failed> {
+        assert!(self.unread.is_empty(), "a round has the ends of all its topics");
+
         let reader = GroupReader::of_copy(copy, &settings.topics);
         let mut at_copy = reader.read(&settings.groups).await?;
 
@@ -163,19 +198,37 @@ impl Round {
     }
 }
 
-/// The source's ends of all mirrored partitions. It fails while a selected one is not being copied.
-pub(super) async fn read_ends(source: &Admin, layout: &Layout) -> Result<Offsets, Failed> {
-    if let Some((name, stop)) = layout.stopped.first_key_value() {
-        return Err(Trouble::from(stop.clone()).into_failed().of(name));
-    }
-    if let Some(name) = layout.incomplete.first() {
-        return Err(not_yet(format!("the copy of {name} lacks partitions of the source")));
+impl Ends {
+    pub(super) async fn read(source: &Admin, layout: &Layout) -> Ends {
+        let mut unread = BTreeMap::new();
+        for (name, stop) in layout.stopped.iter().filter(|(_, stop)| **stop != Stop::Deleted) {
+            unread.insert(name.clone(), Trouble::from(stop.clone()).into_failed().of(name));
+        }
+        for name in &layout.incomplete {
+            let why = format!("the copy of {name} lacks partitions of the source");
+            unread.insert(name.clone(), not_yet(why));
+        }
+
+        let places = layout.source_places();
+        let all = Isolation::ReadUncommitted;
+        let ends = requests::offsets(source, Step::ReadSource, &places, LATEST, all).await;
+
+        let mut offsets = Offsets::new();
+        for (place, end) in places.iter().zip(ends) {
+            match end {
+                Ok(end) => _ = offsets.insert(place.id(), end),
+                Err(failed) => {
+                    _ = unread.entry(place.topic.to_string()).or_insert(failed.of(place))
+                }
+            }
+        }
+        Ends { offsets, unread }
     }
 
-    let places = layout.source_places();
-    let all = Isolation::ReadUncommitted;
-    let ends = requests::offsets(source, Step::ReadSource, &places, LATEST, all).await;
-    Ok(places.iter().map(|place| place.id()).zip(all_of(&places, ends)?).collect())
+    /// Fails while a selected topic is not being copied.
+    pub(super) fn of_all(mut self) -> Result<Offsets, Failed> {
+        self.unread.pop_first().map_or(Ok(self.offsets), |(_, failed)| Err(failed))
+    }
 }
 
 /// A state that may pass by itself.

@@ -9,15 +9,15 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Poll;
 use std::time::Duration;
 
+use self::groups::RoundMaker;
 use self::topics::TopicWatch;
 use super::copier::Copier;
-use super::layout::{Layout, Link, Place};
+use super::layout::{Layout, Link};
 use super::position::Bounds;
 use super::promotion::OpenTransaction;
-use super::rounds::{Purpose, Round, TombstoneDeadlines, not_yet};
+use super::rounds::TombstoneDeadlines;
 use super::trouble::{Failed, SLOWED_BY_QUOTA, Step, Stop, Trouble};
 use super::{Clusters, Settings};
-use crate::Admin;
 use crate::cluster::PartitionId;
 use crate::env::erased::Boxed;
 use crate::options::Changes;
@@ -25,16 +25,13 @@ use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::fetch_response::PartitionData;
 use crate::types::{Instant, TopicIdPartition};
 
+mod groups;
 mod topics;
 
 /// A failure that may pass by itself is shown after this time. An election takes less.
 const PATIENCE: Duration = Duration::from_secs(15);
 /// A round that waits is shown after this time.
 const ROUND_PATIENCE: Duration = Duration::from_secs(60);
-/// How often a round looks whether the copy has reached its ends.
-const ROUND_POLL: Duration = Duration::from_secs(1);
-/// Far below `offsets.retention.minutes`, which is a week by default.
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(3600);
 /// The fetch from one leader. A larger one is no faster.
 const FETCH_BYTES_MAX: u32 = 4 << 20;
 
@@ -58,6 +55,11 @@ pub enum Event {
         topic: String,
         changes: Changes,
     },
+    /// Rounds are about to copy offsets without waiting for this topic.
+    LeftOut {
+        topic: String,
+        why: String,
+    },
     Warning(String),
     /// The copy is about to pass offsets that the source has deleted.
     LossAccepted {
@@ -74,7 +76,7 @@ pub struct Progress {
     /// By topic, the offsets that the copy lacks. `None` until all its partitions have answered.
     pub lags: BTreeMap<String, Option<i64>>,
     pub copied_bytes: u64,
-    /// When the last round of this process began.
+    /// When the last round of this process began that has left out only deleted topics.
     pub round_ms: Option<i64>,
     /// The topics and partitions that are not being copied, by the reason.
     pub stopped: BTreeMap<String, Vec<String>>,
@@ -184,7 +186,7 @@ impl Mirror {
             let mut jobs: [Boxed<'_, Infallible>; 3] = [
                 Box::pin(watch.run()),
                 Box::pin(topics::follow_starts(self)),
-                Box::pin(self.make_rounds()),
+                Box::pin(RoundMaker::new(self).run()),
             ];
             let mut copiers = BTreeMap::<i32, Boxed<'_, ()>>::new();
             let driven = poll_fn(|cx| {
@@ -237,83 +239,6 @@ impl Mirror {
         progress
     }
 
-    async fn make_rounds(&self) -> Infallible {
-        let copy = &self.clusters.copy;
-        let mut renew_at = copy.now();
-        loop {
-            let began = copy.now();
-            let purpose = if began >= renew_at { Purpose::Renewal } else { Purpose::Ordinary };
-
-            let made = self.make_round(purpose).await;
-            if made.is_ok() && purpose == Purpose::Renewal {
-                renew_at = began.after(RENEWAL_INTERVAL);
-            }
-            self.on_job(Job::Rounds, made);
-
-            let pause = self.settings.round_interval.saturating_sub(copy.now().since(began));
-            copy.sleep(pause.max(self.settings.round_interval / 5)).await;
-        }
-    }
-
-    /// It waits as long as the copy is behind: with newer ends, a mirror that lags would never finish one.
-    async fn make_round(&self, purpose: Purpose) -> Result<(), Failed> {
-        let copy = &self.clusters.copy;
-        let round = Round::begin(&self.clusters, &self.settings, purpose).await?;
-        let read_at = copy.now();
-
-        loop {
-            copy.sleep(ROUND_POLL.min(self.settings.round_interval / 2)).await;
-            let copies = self.current_places(&round)?;
-            let waits_for = match self.first_unconfirmed(&round, read_at)? {
-                Some(place) => Err(not_yet(format!("{place} is not being copied"))),
-                None => check_stable(copy, &round, &copies).await,
-            };
-            match waits_for {
-                Ok(()) => break,
-                Err(failed) => self.on_job(Job::Rounds, Err(failed)),
-            }
-        }
-
-        round.commit(copy, &self.settings, purpose).await?;
-        self.state().round_ms = Some(round.began_ms);
-        Ok(())
-    }
-
-    /// The copies of the round, with their present leaders. It fails if one is no longer mirrored.
-    fn current_places(&self, round: &Round) -> Result<Vec<Place>, Failed> {
-        let layout = self.state().layout.clone();
-        let links = layout.iter().flat_map(|layout| &layout.links);
-        let current: BTreeMap<_, _> = links.map(|link| (link.key(), link)).collect();
-
-        let place = |link: &Link| match current.get(&link.key()) {
-            Some(current) => Ok(current.copy.clone()),
-            None => Err(not_yet(format!("{} is not being copied", link.copy))),
-        };
-        round.layout.links.iter().map(place).collect()
-    }
-
-    /// A copy may reach the round's end with records that the source has lost. Only a fetch after
-    /// `read_at`, when the ends were known, rules that out. It fails if an end cannot be reached.
-    fn first_unconfirmed<'a>(
-        &self,
-        round: &'a Round,
-        read_at: Instant,
-    ) -> Result<Option<&'a Place>, Failed> {
-        let state = self.state();
-        let mut first = None;
-        for link in &round.layout.links {
-            let confirmed = state.partitions.get(&link.key()).and_then(|tracked| tracked.confirmed);
-            match confirmed.filter(|confirmed| confirmed.sent_at >= read_at) {
-                Some(confirmed) if confirmed.source_end < round.ends[&link.source.id()] => {
-                    return Err(not_yet(format!("the end of {} has moved back", link.source)));
-                }
-                Some(_) => {}
-                None => first = first.or(Some(&link.copy)),
-            }
-        }
-        Ok(first)
-    }
-
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("nothing panics while it holds the state")
     }
@@ -350,13 +275,6 @@ impl Mirror {
         state.layout = Some(Arc::new(layout));
         state.layout_number += 1;
         state.tombstone_deadlines = tombstone_deadlines;
-    }
-}
-
-async fn check_stable(copy: &Admin, round: &Round, copies: &[Place]) -> Result<(), Failed> {
-    match round.first_unstable(copy, &Vec::from_iter(copies)).await? {
-        Some(place) => Err(not_yet(format!("{place} is behind, or has an open transaction"))),
-        None => Ok(()),
     }
 }
 

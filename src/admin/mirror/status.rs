@@ -151,7 +151,10 @@ async fn inspect(clusters: &Clusters, names: &Patterns) -> Result<(Status, bool)
     }
 
     for (name, row) in &mut rows {
-        if let Some(stop) = layout.stopped.get(name) {
+        if layout.stopped.get(name) == Some(&Stop::Deleted) {
+            row.problems.clear();
+            warnings.push(format!("{name}: {}", Stop::Deleted));
+        } else if let Some(stop) = layout.stopped.get(name) {
             row.problems.push(format!("{name}: {stop}"));
         } else if layout.incomplete.contains(name) {
             row.lag = None;

@@ -32,6 +32,10 @@ pub enum Stop {
     #[error("the source has no such topic, or its user lacks Read on it. {WAYS_OUT}")]
     NoTopic,
     #[error(
+        "the source has no such topic any more. Keep the copy with `ottla mirror failover`, or delete it"
+    )]
+    Deleted,
+    #[error(
         "the copy has {here} partitions, and its source only {at_source}. Add them at the source, too, unless its topic is a new one. {WAYS_OUT}"
     )]
     MorePartitions { at_source: usize, here: usize },

@@ -12,7 +12,8 @@ use serde::Serialize;
 
 use self::last_values::{Keys, LastValues, Verdict};
 use super::batches::{self, Content};
-use super::layout::{Layout, Options, Place, Topics};
+use super::following::SourceOptions;
+use super::layout::{self, Layout, Options, Place, Topics};
 use super::promotion::Selection;
 use super::requests::{self, Fetch, Wanted};
 use super::rounds::not_yet;
@@ -88,33 +89,57 @@ pub async fn verify(
     };
     let mut early_deletions = retry(copy, early_deletions).await?;
 
-    for (name, topic) in &layout.copy.by_name {
-        let stop = layout.stopped.get(name).cloned();
-        let original = layout.source.by_name.get(name).ok_or(Stop::NoTopic);
-        let original = stop
-            .map_or(original, Err)
-            .map_err(|stop| Trouble::from(stop).into_failed().of(name))?;
+    // The layout knows that only of mirrors, and not of former ones.
+    let missing =
+        layout.copy.by_name.keys().filter(|name| !layout.source.by_name.contains_key(*name));
+    let deleted = layout::deleted_among(source, &Vec::from_iter(missing.cloned())).await?;
 
-        // A source whose options are hidden may be compacted, too.
-        let compacts = |options: &Options| {
-            options.get("cleanup.policy").is_none_or(|policy| policy.contains("compact"))
-        };
-        let at_source = options.get(name).and_then(|known| Some(&known.as_ref()?.values));
-        let may_be_compacted = at_source.is_none_or(compacts) || compacts(&topic.options);
-
-        for (index, place) in original.places.iter().enumerate() {
-            let Some(copied) = topic.places.get(index) else {
-                return Err(not_yet(format!("{place} has no copy yet")));
-            };
-            let sides = [
-                Side { admin: source, step: Step::ReadSource, place: place.clone() },
-                Side { admin: copy, step: Step::ReadCopy, place: copied.clone() },
-            ];
-            let verified = verify_partition(sides, may_be_compacted).await;
-            let mut verified = verified.map_err(|failed| failed.of(place))?;
-            verified.difference = verified.difference.or(early_deletions.remove(&place.id()));
+    let mut failure = None;
+    for name in layout.copy.by_name.keys().filter(|name| !deleted.contains(name)) {
+        let mut on_partition = |mut verified: Verified| {
+            let id = (verified.topic.clone(), verified.partition);
+            verified.difference = verified.difference.or(early_deletions.remove(&id));
             on_verified(verified);
+        };
+        match verify_topic(clusters, &layout, &options, name, &mut on_partition).await {
+            // The next topic may wait for the same broker.
+            Err(failed) if matches!(*failed.error, Error::Call { .. }) => return Err(failed),
+            Err(failed) => _ = failure.get_or_insert(failed),
+            Ok(()) => {}
         }
+    }
+    failure.map_or(Ok(()), Err)
+}
+
+async fn verify_topic(
+    clusters: &Clusters,
+    layout: &Layout,
+    options: &SourceOptions,
+    name: &str,
+    on_verified: &mut (dyn FnMut(Verified) + Send),
+) -> Result<(), Failed> {
+    let topic = &layout.copy.by_name[name];
+    let stop = layout.stopped.get(name).cloned();
+    let original = stop.map_or(layout.source.by_name.get(name).ok_or(Stop::NoTopic), Err);
+    let original = original.map_err(|stop| Trouble::from(stop).into_failed().of(name))?;
+
+    // A source whose options are hidden may be compacted, too.
+    let compacts = |options: &Options| {
+        options.get("cleanup.policy").is_none_or(|policy| policy.contains("compact"))
+    };
+    let at_source = options.get(name).and_then(|known| Some(&known.as_ref()?.values));
+    let may_be_compacted = at_source.is_none_or(compacts) || compacts(&topic.options);
+
+    for (index, place) in original.places.iter().enumerate() {
+        let Some(copied) = topic.places.get(index) else {
+            return Err(not_yet(format!("{place} has no copy yet")));
+        };
+        let sides = [
+            Side { admin: &clusters.source, step: Step::ReadSource, place: place.clone() },
+            Side { admin: &clusters.copy, step: Step::ReadCopy, place: copied.clone() },
+        ];
+        let verified = verify_partition(sides, may_be_compacted).await;
+        on_verified(verified.map_err(|failed| failed.of(place))?);
     }
     Ok(())
 }

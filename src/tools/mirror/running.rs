@@ -133,6 +133,11 @@ fn print_event(event: Event) {
             let line = format!("{topic} follows its source: {}", following::listed(&changes));
             output::print_line(&visible(&line));
         }
+        Event::LeftOut { topic, why } => {
+            output::warn(&format!(
+                "the offsets of groups are copied without waiting for {topic} ({why})"
+            ));
+        }
         Event::Warning(line) => output::warn(&line),
         Event::LossAccepted { partition: (topic, index), offsets, aborted } => {
             output::warn(&format!(
