@@ -13,6 +13,8 @@
 //! - Nor does that end bind them if the source has lost committed records, or the whole topic.
 //! - The copy follows a deletion that the source's next leader may never hear of. `verify` then
 //!   rightly reports records that only the source has.
+//!
+//! MI6 and MI7 also do not bind a topic that the mirror has told the operator it goes on without.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -89,6 +91,10 @@ struct State {
     /// The id at the source of each topic of the copy.
     origins: BTreeMap<TopicId, TopicId>,
     listed: BTreeMap<PartitionId, Listed>,
+    /// A mirror has said that it copies offsets without waiting for these topics.
+    left_out: BTreeSet<String>,
+    /// A promotion has said that the source has deleted these topics. They may have come again.
+    promoted_as_deleted: BTreeSet<String>,
     own_ids: BTreeSet<i64>,
     mirrored_ids: BTreeSet<i64>,
     /// What the source had before each commit of an offset, by the number in its metadata.
@@ -269,9 +275,14 @@ impl MirrorChecker {
         state.listed.entry(partition).or_default().losses.push(offsets);
     }
 
-    /// A promotion is about to make its last checks.
-    pub fn on_promoting(&self) {
+    pub fn on_left_out(&self, topic: String) {
+        self.state().left_out.insert(topic);
+    }
+
+    /// A promotion is about to make its last checks. It takes the topics `deleted` for deleted.
+    pub fn on_promoting(&self, deleted: &[String]) {
         let mut state = self.state();
+        state.promoted_as_deleted.extend(deleted.iter().cloned());
         state.due = self.source_ends(&state);
     }
 
@@ -436,7 +447,7 @@ impl State {
             let number: usize = rest[..6].parse().expect("the metadata has six digits");
 
             self.count("mirror: offset copied");
-            if let Some(lacking) = self.first_lacking(&self.commits[number]) {
+            if let Some(lacking) = self.first_lacking(&self.commits[number], &self.left_out) {
                 let evidence = format!("takes the offset of {COMMIT_MARK}{number}, and {lacking}");
                 return broken(OffsetsFollowRecords, evidence);
             }
@@ -445,8 +456,10 @@ impl State {
     }
 
     /// Describes a partition whose copy is not stable up to its end among `ends`.
-    fn first_lacking(&self, ends: &Ends) -> Option<String> {
-        let mut intact = self.originals().filter(|(_, source)| !source.has_lost_records);
+    fn first_lacking(&self, ends: &Ends, excused: &BTreeSet<String>) -> Option<String> {
+        let mut intact = self
+            .originals()
+            .filter(|(_, source)| !source.has_lost_records && !excused.contains(&source.topic));
         intact.find_map(|(id, source)| {
             let end = *ends.get(&id)?;
             let stable_end =
@@ -467,7 +480,10 @@ impl State {
                 "is still a mirror".to_owned()
             } else if !state.open.is_empty() {
                 format!("has the open transactions {:?}", state.open)
-            } else if is_whole && !continues(source, source.last_committed, &state) {
+            } else if is_whole
+                && !self.promoted_as_deleted.contains(&copy.topic)
+                && !continues(source, source.last_committed, &state)
+            {
                 "ends with a batch that the source does not have".to_owned()
             } else {
                 continue;
@@ -475,7 +491,7 @@ impl State {
             return broken(PromotionIsWhole, format!("{}-{} {why}", copy.topic, id.1));
         }
 
-        match self.first_lacking(&self.due).filter(|_| is_whole) {
+        match self.first_lacking(&self.due, &self.promoted_as_deleted).filter(|_| is_whole) {
             Some(lacking) => broken(PromotionIsWhole, format!("it is promoted, and {lacking}")),
             None => Ok(()),
         }

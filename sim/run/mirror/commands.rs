@@ -22,9 +22,13 @@ pub(super) async fn run_mirror(scene: Arc<Scene>, env: DynEnv, host: usize) {
     let told = scene.clone();
     let on_event = move |event: Event| {
         told.world.record(&told.world.name(host), format!("{event:?}"));
-        if let Event::LossAccepted { partition, offsets, aborted } = event {
-            aborted.iter().for_each(|transaction| told.checker.on_listed_abort(transaction));
-            told.checker.on_listed_loss(partition, offsets);
+        match event {
+            Event::LossAccepted { partition, offsets, aborted } => {
+                aborted.iter().for_each(|transaction| told.checker.on_listed_abort(transaction));
+                told.checker.on_listed_loss(partition, offsets);
+            }
+            Event::LeftOut { topic, .. } => told.checker.on_left_out(topic),
+            Event::Created { .. } | Event::OptionsChanged { .. } | Event::Warning(_) => {}
         }
     };
     let mirror = Arc::new(Mirror::new(scene.clusters(&env), scene.settings(), Box::new(on_event)));
@@ -94,7 +98,7 @@ impl Scene {
 
         let clusters = self.clusters(env);
         let promotion = Promotion::prepare(&clusters, &settings).await?;
-        self.checker.on_promoting();
+        self.checker.on_promoting(&promotion.deleted);
         Ok(promotion.execute(&clusters, &on_abort).await?.is_empty())
     }
 }
