@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use super::Patterns;
 use super::trouble::{Failed, Step};
 use crate::client::CallError;
-use crate::cluster::{PartitionId, by_topic};
+use crate::cluster::{self, PartitionId, by_topic};
 use crate::coordinators::Coordinators;
-use crate::groups::{self, Kind};
+use crate::groups::{self, Kind, Listed};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::offset_commit_request::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -17,6 +17,7 @@ use crate::protocol::messages::offset_fetch_request::{
 };
 use crate::protocol::messages::offset_fetch_response::OffsetFetchResponseGroup;
 use crate::protocol::wire::Text;
+use crate::words::examples;
 use crate::{Admin, Error, check, only};
 
 /// The group in the copy's cluster whose offsets are the ends of the last round. It has no members.
@@ -40,6 +41,18 @@ pub(super) struct Group {
     pub commits: Commits,
 }
 
+/// The selected groups of one cluster.
+#[derive(Debug, Default)]
+pub(super) struct Groups {
+    /// Without the share groups.
+    pub by_name: BTreeMap<String, Group>,
+    pub queues: Vec<Listed>,
+    /// The cluster lists these groups, and the user may not read their offsets.
+    pub forbidden: Vec<String>,
+    /// Whether a registered broker is down, and may coordinate other groups.
+    pub may_lack_some: bool,
+}
+
 /// How to read the groups of one cluster.
 #[derive(Clone, Copy)]
 pub(super) struct GroupReader<'a> {
@@ -60,42 +73,89 @@ pub(super) enum Note {
     Round { began_ms: i64 },
 }
 
+impl Groups {
+    /// Sentences on what `patterns` were meant to select at the source, and do not.
+    pub(super) fn omissions(&self, patterns: &Patterns) -> Vec<String> {
+        let queues = self.queues.iter().map(|queue| &queue.name);
+        let names = self.by_name.keys().chain(queues).chain(&self.forbidden);
+
+        let mut omissions = Vec::new();
+        for pattern in patterns.unused(names).iter().filter(|pattern| *pattern != "*") {
+            omissions.push(format!(
+                "no group of the source matches '{pattern}', or the user lacks Describe on it \
+                 there. Only * stands for other text"
+            ));
+        }
+
+        let forbidden =
+            examples(self.forbidden.iter().filter(|name| patterns.selects(name)).cloned());
+        if !forbidden.is_empty() {
+            omissions.push(format!(
+                "the offsets of these groups are not copied, because the user lacks Describe on \
+                 them at the source: {forbidden}"
+            ));
+        }
+        omissions
+    }
+}
+
 impl<'a> GroupReader<'a> {
     pub(super) fn of_copy(admin: &'a Admin, topics: &'a Patterns) -> GroupReader<'a> {
         GroupReader { admin, step: Step::ReadCopyGroups, topics, require_stable: false }
     }
 
-    /// The selected groups that have offsets. The cluster leaves out those that the user may not
-    /// describe, without an error.
-    pub(super) async fn read(self, names: &Patterns) -> Result<BTreeMap<String, Group>, Failed> {
+    /// The cluster may leave out the groups that the user may not describe, without an error.
+    pub(super) async fn read(self, names: &Patterns) -> Result<Groups, Failed> {
         let listing = groups::list(self.admin).await.map_err(|error| self.step.failed(error))?;
-        if let Some(why) = listing.offline.clone().filter(|_| self.require_stable) {
+        let mut found = Groups { may_lack_some: listing.offline.is_some(), ..Groups::default() };
+        if let Some(why) = listing.offline.clone().filter(|_| self.require_stable)
+            && self.sees_coordinators().await?
+        {
             return Err(self.step.failed(Error::Unavailable(why)));
         }
 
-        let mut found = BTreeMap::new();
         let mut by_coordinator = BTreeMap::<i32, Vec<String>>::new();
         for listed in listing.of_all_brokers().map_err(|error| self.step.failed(error))? {
-            if listed.kind != Kind::Share && listed.name != OWN_GROUP && names.selects(&listed.name)
-            {
-                let has_members = !matches!(listed.state.as_str(), "" | "Empty" | "Dead");
-                found.insert(listed.name.clone(), Group { has_members, ..Group::default() });
-                by_coordinator.entry(listed.coordinator).or_default().push(listed.name);
+            if listed.name == OWN_GROUP || !names.selects(&listed.name) {
+                continue;
             }
+            if listed.kind == Kind::Share {
+                found.queues.push(listed);
+                continue;
+            }
+
+            let has_members = !matches!(listed.state.as_str(), "" | "Empty" | "Dead");
+            found.by_name.insert(listed.name.clone(), Group { has_members, ..Group::default() });
+            by_coordinator.entry(listed.coordinator).or_default().push(listed.name);
         }
 
         for (node, names) in by_coordinator {
             for names in names.chunks(GROUPS_PER_REQUEST) {
                 for fetched in self.fetch(node, names).await? {
                     let name = fetched.group_id.to_string();
-                    let commits = self.commits_of(fetched);
-                    let commits = commits.map_err(|error| self.step.failed(error).of(&name))?;
-                    found.entry(name).or_default().commits = commits;
+                    match self.commits_of(fetched) {
+                        Ok(commits) => found.by_name.entry(name).or_default().commits = commits,
+                        // A user with Describe on the cluster gets a list of all groups.
+                        Err(error) if error.is(ErrorCode::GroupAuthorizationFailed) => {
+                            found.by_name.remove(&name);
+                            found.forbidden.push(name);
+                        }
+                        Err(error) => return Err(self.step.failed(error).of(&name)),
+                    }
                 }
             }
         }
-        found.retain(|_, group| !group.commits.is_empty());
         Ok(found)
+    }
+
+    /// Without this right, a broker that was retired looks like a coordinator that is down.
+    async fn sees_coordinators(self) -> Result<bool, Failed> {
+        let names = [Coordinators::Groups.topic().to_owned()];
+        let metadata = cluster::metadata(self.admin, Some(&names)).await;
+        let topics = metadata.map_err(|error| self.step.failed(error))?.topics;
+        Ok(topics
+            .iter()
+            .all(|topic| topic.error_code != ErrorCode::TopicAuthorizationFailed.code()))
     }
 
     async fn fetch(
@@ -195,6 +255,14 @@ pub(super) async fn commit(copy: &Admin, group: &str, commits: &Commits) -> Resu
         committed.await.map_err(|error| Step::Commit.failed(error).of(format!("group {group}")))?;
     }
     Ok(())
+}
+
+pub(super) fn ahead_of_source(names: &str) -> String {
+    format!(
+        "these groups are further here than at the source, where they may have been reset: \
+         {names}. They would skip records. After `ottla group delete` here, the next round copies \
+         their offsets again"
+    )
 }
 
 /// The offsets of the mirror's own group. Each topic has one in partition 0, and a promoted topic

@@ -136,9 +136,8 @@ impl Topics {
 
         let mut by_name = BTreeMap::new();
         for topic in &metadata.topics {
-            // Each cluster has its own topics with these names.
             let name = topic.name.as_deref().unwrap_or_default();
-            let is_own = topic.is_internal || name.starts_with("__") || name == schemas::TOPIC;
+            let is_own = topic.is_internal || is_of_cluster(name);
             if !is_own && names.selects(name) && cluster::is_listed(topic) {
                 by_name.insert(name.to_owned(), Topic::read(topic));
             }
@@ -251,6 +250,11 @@ impl Layout {
     pub(super) fn copy_places(&self) -> Vec<&Place> {
         self.links.iter().map(|link| &link.copy).collect()
     }
+}
+
+/// Each cluster has its own topics with these names, so they are never copied.
+pub(super) fn is_of_cluster(name: &str) -> bool {
+    name.starts_with("__") || name == schemas::TOPIC
 }
 
 /// The topics among `names` that the source does not have. A list of all topics also lacks those that

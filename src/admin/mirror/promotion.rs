@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 
-use super::groups::{self, Commits};
+use super::groups::{self, Commits, GroupReader};
 use super::layout::{Layout, Place, Topics};
 use super::omissions::{self, Unmirrored};
 use super::position::{self, Located};
@@ -21,6 +21,7 @@ use crate::client::offsets::Isolation;
 use crate::config::mirror::SOURCE;
 use crate::offsets::Offsets;
 use crate::options::{self, Changes};
+use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::describe_producers_response::ProducerState;
 use crate::protocol::messages::write_txn_markers_request::{
     WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
@@ -340,6 +341,10 @@ async fn last_round(
         )));
     }
 
+    if round.may_lack_groups {
+        check_unlisted_groups(clusters, settings, &round).await?;
+    }
+
     let links = Vec::from_iter(&round.layout.links);
     let all = position::locate(&clusters.source, &clusters.copy, &links).await;
     for (link, Located { position, .. }) in links.iter().zip(all) {
@@ -370,6 +375,34 @@ async fn last_round(
         deleted: round.layout.deleted().cloned().collect(),
         groups: round.commit(&clusters.copy, settings, Purpose::Last).await?,
     })
+}
+
+/// A broker of the source is down or retired. Earlier rounds have copied the groups that it may
+/// coordinate, so each of the copy's groups that the list lacks is looked up by its name.
+async fn check_unlisted_groups(
+    clusters: &Clusters,
+    settings: &Settings,
+    round: &Round,
+) -> Result<(), Failed> {
+    let of_copy = GroupReader::of_copy(&clusters.copy, &settings.topics);
+    let of_source =
+        GroupReader { admin: &clusters.source, step: Step::ReadSourceGroups, ..of_copy };
+
+    for (name, group) in of_copy.read(&settings.groups).await?.by_name {
+        if group.commits.is_empty() || round.groups.contains_key(&name) {
+            continue;
+        }
+        match of_source.read_one(&name).await {
+            Err(failed) if !failed.error.is(ErrorCode::GroupAuthorizationFailed) => {
+                return Err(failed);
+            }
+            Ok(commits) if commits.keys().any(|id| round.ends.contains_key(id)) => {
+                return Err(not_yet(format!("the source does not list the group {name}")));
+            }
+            Ok(_) | Err(_) => {}
+        }
+    }
+    Ok(())
 }
 
 fn differing(before: &Offsets, after: &Offsets) -> Vec<String> {

@@ -42,6 +42,9 @@ pub(super) struct Round {
     pub began_ms: i64,
     /// With their offsets in the mirrored partitions alone.
     pub groups: BTreeMap<String, Group>,
+    /// Sentences on the groups that were selected in vain.
+    pub omissions: Vec<String>,
+    pub may_lack_groups: bool,
     pub layout: Layout,
     pub ends: Offsets,
     /// The topics whose ends are unknown. The round must not be committed with any of them.
@@ -96,9 +99,13 @@ impl Round {
             require_stable: purpose == Purpose::Last,
         };
 
-        let mut groups = reader.read(&settings.groups).await?;
+        let listed = reader.read(&settings.groups).await?;
         let layout = Layout::read(clusters, &settings.topics).await?;
         let Ends { offsets: ends, unread } = Ends::read(&clusters.source, &layout).await;
+
+        let omissions = listed.omissions(&settings.groups);
+        let may_lack_groups = listed.may_lack_some;
+        let mut groups = listed.by_name;
 
         // With an offset behind the end, consumers would begin again at the start of the copy.
         for group in groups.values_mut() {
@@ -107,7 +114,7 @@ impl Round {
                 .retain(|id, commit| ends.get(id).is_some_and(|end| commit.offset <= *end));
         }
         groups.retain(|_, group| !group.commits.is_empty());
-        Ok(Round { began_ms, groups, layout, ends, unread })
+        Ok(Round { began_ms, groups, omissions, may_lack_groups, layout, ends, unread })
     }
 
     /// The round then neither waits for the topic, nor copies offsets in it.
@@ -153,7 +160,7 @@ impl Round {
         assert!(self.unread.is_empty(), "a round has the ends of all its topics");
 
         let reader = GroupReader::of_copy(copy, &settings.topics);
-        let mut at_copy = reader.read(&settings.groups).await?;
+        let mut at_copy = reader.read(&settings.groups).await?.by_name;
 
         let mut outcomes = GroupOutcomes::default();
         let mut failure = None;

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
 
-use super::{Event, Job, Mirror};
+use super::{Event, Job, Mirror, Warnings};
+use crate::mirror::groups;
 use crate::mirror::layout::{Link, Place};
 use crate::mirror::rounds::{Purpose, Round, Stability, TROUBLE_PATIENCE, not_yet};
 use crate::mirror::trouble::Failed;
@@ -26,6 +27,10 @@ pub(super) struct RoundMaker<'a> {
     held_up: BTreeMap<(String, Cause), Instant>,
     /// The topics that the last round has left out.
     left_out: BTreeSet<String>,
+    /// The groups that the last round has found ahead of the source.
+    ahead: Vec<String>,
+    omissions: Warnings,
+    resets: Warnings,
 }
 
 /// Why a round cannot be committed yet.
@@ -63,7 +68,14 @@ impl Obstacle {
 
 impl<'a> RoundMaker<'a> {
     pub(super) fn new(mirror: &'a Mirror) -> RoundMaker<'a> {
-        RoundMaker { mirror, held_up: BTreeMap::new(), left_out: BTreeSet::new() }
+        RoundMaker {
+            mirror,
+            held_up: BTreeMap::new(),
+            left_out: BTreeSet::new(),
+            ahead: Vec::new(),
+            omissions: Warnings::default(),
+            resets: Warnings::default(),
+        }
     }
 
     pub(super) async fn run(mut self) -> Infallible {
@@ -88,6 +100,8 @@ impl<'a> RoundMaker<'a> {
     async fn make_round(&mut self, purpose: Purpose) -> Result<(), Failed> {
         let Mirror { clusters, settings, .. } = self.mirror;
         let mut round = Round::begin(clusters, settings, purpose).await?;
+        self.omissions.report(self.mirror, round.omissions.iter().cloned().collect());
+
         let mut left_out = self.wait_for_copy(&mut round).await?;
         let is_whole = left_out.is_empty();
 
@@ -98,11 +112,20 @@ impl<'a> RoundMaker<'a> {
             self.mirror.report(Event::LeftOut { topic, why });
         }
 
-        round.commit(&clusters.copy, settings, purpose).await?;
+        let outcomes = round.commit(&clusters.copy, settings, purpose).await?;
+        self.on_ahead(outcomes.ahead);
         if is_whole {
             self.mirror.state().round_ms = Some(round.began_ms);
         }
         Ok(())
+    }
+
+    /// A second mirror may have overtaken one round, so a group counts only if it stays ahead.
+    fn on_ahead(&mut self, ahead: Vec<String>) {
+        let lasting = ahead.iter().filter(|group| self.ahead.contains(group));
+        self.resets
+            .report(self.mirror, lasting.map(|group| groups::ahead_of_source(group)).collect());
+        self.ahead = ahead;
     }
 
     /// Returns the topics that it has left out of the round, with the reasons.

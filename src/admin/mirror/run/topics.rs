@@ -10,7 +10,7 @@ use crate::client::offsets::Isolation;
 use crate::mirror::creation;
 use crate::mirror::following::{self, Applied, Differences, SourceOptions};
 use crate::mirror::groups::{self, Commits, Note, OWN_GROUP};
-use crate::mirror::layout::{Layout, Place};
+use crate::mirror::layout::{self, Layout, Place};
 use crate::mirror::requests::{self, all_of};
 use crate::mirror::rounds::{TombstoneDeadlines, not_yet};
 use crate::mirror::translation::TOMBSTONE_TIME;
@@ -186,9 +186,14 @@ impl<'a> TopicWatch<'a> {
     fn warnings_of(&self, layout: &Layout) -> BTreeSet<String> {
         let mut warnings = BTreeSet::new();
         for pattern in self.mirror.settings.topics.unused(layout.source.by_name.keys()) {
-            warnings.insert(format!(
-                "no topic of the source matches '{pattern}', or the user lacks Read on it there"
-            ));
+            warnings.insert(match layout::is_of_cluster(&pattern) {
+                true => format!(
+                    "'{pattern}' is not copied: each cluster has its own topics with such names"
+                ),
+                false => format!(
+                    "no topic of the source matches '{pattern}', or the user lacks Read on it there"
+                ),
+            });
         }
         for topic in &layout.skipped {
             warnings.insert(format!(
