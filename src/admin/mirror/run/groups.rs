@@ -2,6 +2,9 @@
 //!
 //! A round waits as long as a copy is behind: with newer ends, a mirror that lags would never finish
 //! one. But one topic's lasting trouble must not keep the offsets in all others back.
+//!
+//! **Invariant.** A round leaves a topic out only if the source has answered it after the trouble had
+//! lasted. So the loss of the whole source, which troubles every topic, moves no offset.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -99,7 +102,8 @@ impl<'a> RoundMaker<'a> {
 
     async fn make_round(&mut self, purpose: Purpose) -> Result<(), Failed> {
         let Mirror { clusters, settings, .. } = self.mirror;
-        let mut round = Round::begin(clusters, settings, purpose).await?;
+        let begun = Round::begin(clusters, settings, purpose).await;
+        let mut round = begun.inspect_err(|_| self.held_up.clear())?;
         self.omissions.report(self.mirror, round.omissions.iter().cloned().collect());
 
         let mut left_out = self.wait_for_copy(&mut round).await?;
@@ -142,12 +146,11 @@ impl<'a> RoundMaker<'a> {
             let is_ready = obstacles.is_empty();
 
             self.on_obstacles(&obstacles, &left_out);
-            for Obstacle { topic, failed, .. } in
-                obstacles.iter().filter(|one| self.is_lasting(one))
-            {
-                if !left_out.contains_key(topic) {
-                    round.leave_out(topic);
-                    left_out.insert(topic.clone(), failed.to_string());
+            for obstacle in &obstacles {
+                let is_lasting = self.lasting_from(obstacle).is_some_and(|at| at <= read_at);
+                if is_lasting && !left_out.contains_key(&obstacle.topic) {
+                    round.leave_out(&obstacle.topic);
+                    left_out.insert(obstacle.topic.clone(), obstacle.failed.to_string());
                 }
             }
             if is_ready {
@@ -155,10 +158,15 @@ impl<'a> RoundMaker<'a> {
             }
 
             obstacles.retain(|obstacle| !left_out.contains_key(&obstacle.topic));
-            match obstacles.iter().find(|one| one.needs_new_round).or(obstacles.first()) {
-                Some(obstacle) if obstacle.needs_new_round => return Err(obstacle.failed.clone()),
-                Some(obstacle) => self.mirror.on_job(Job::Rounds, Err(obstacle.failed.clone())),
-                None => {}
+            let now = copy.now();
+            let ends_round = |obstacle: &&Obstacle| {
+                obstacle.needs_new_round || self.lasting_from(obstacle).is_some_and(|at| at <= now)
+            };
+            if let Some(obstacle) = obstacles.iter().find(ends_round) {
+                return Err(obstacle.failed.clone());
+            }
+            if let Some(obstacle) = obstacles.first() {
+                self.mirror.on_job(Job::Rounds, Err(obstacle.failed.clone()));
             }
         }
     }
@@ -176,13 +184,13 @@ impl<'a> RoundMaker<'a> {
         self.held_up.append(&mut before);
     }
 
-    fn is_lasting(&self, obstacle: &Obstacle) -> bool {
+    /// The rounds that begin from this time on leave the obstacle's topic out.
+    fn lasting_from(&self, obstacle: &Obstacle) -> Option<Instant> {
         let since = self.held_up[&(obstacle.topic.clone(), obstacle.cause)];
-        let held = self.mirror.clusters.copy.now().since(since);
         match obstacle.cause {
-            Cause::Trouble => held >= TROUBLE_PATIENCE,
-            Cause::Unstable { .. } => held >= TRANSACTION_PATIENCE,
-            Cause::Unconfirmed => false,
+            Cause::Trouble => Some(since.after(TROUBLE_PATIENCE)),
+            Cause::Unstable { .. } => Some(since.after(TRANSACTION_PATIENCE)),
+            Cause::Unconfirmed => None,
         }
     }
 
