@@ -1,5 +1,6 @@
 """An application of librdkafka or kafka-python, as ci/harness/applications.py describes it."""
 
+import os
 import signal
 import sys
 import threading
@@ -74,4 +75,6 @@ IDLE_SECONDS_MAX = 20 if target else 0
 signal.alarm(IDLE_SECONDS_MAX)
 for value in {"librdkafka": librdkafka, "kafka-python": kafka_python}[client]():
     signal.alarm(IDLE_SECONDS_MAX)
-    print(value.decode(), flush=True)
+    # librdkafka's threads log to the same file. An unbuffered `print` writes the end of a line by itself, so a log
+    # line could come between, and hide the value from the test.
+    os.write(sys.stdout.fileno(), value + b"\n")
