@@ -167,3 +167,22 @@ def test_topics_in_lasting_trouble_hold_no_group_up(source, copy, new_mirror):
     assert f"{hidden}: the source has no such topic, or its user lacks Read on it" in status
     assert f"{unreadable}-0: reading the source" in status
     mirror.ask("promote", f"{prefix}-*", "--yes", code=4)
+    assert f"rounds have gone on without {again}, {hidden}" in mirror.ask("failover", f"{prefix}-*", code=2).stderr
+
+
+def test_the_loss_of_the_whole_source_moves_no_offset(keep, tmp_path, copy, new_mirror):
+    source = keep(brokers.Ottla(tmp_path / "source", sources.OPTIONS)).start()
+    prefix = topics.unique("pipeline")
+    read, written = (topics.create(source, f"{prefix}-{name}") for name in ("in", "out"))
+    topics.write(source, read, range(10))
+    payer = topics.transactional(source, prefix)
+    payer.begin_transaction()
+    topics.send(payer, written, [0])
+    topics.commit(source, prefix, read, 7)
+
+    # The first round waits for the transaction when the source is lost. The first report comes after 10 s.
+    mirror = new_mirror(source.address, copy.address).start(f"{prefix}-*", "--json")
+    mirror.wait_for_line('"copied_bytes"')
+    source.kill()
+    mirror.wait_for_line("the offsets of groups are not copied")
+    assert topics.commits(copy, prefix, read)[0][0] < 0

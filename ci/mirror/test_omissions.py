@@ -1,10 +1,17 @@
 """What the source has and the copy lacks does not pass `status`, `verify` and `promote` in silence."""
 
+import json
+
 import brokers
+import schema_registry
 from clusters import wait_until
 from commands import ottla
+from mirrors import SECONDS_MAX
+from secure import SecureCluster
 
 from . import sources, topics
+
+LOSS = "warning: data would be lost or doubled: "
 
 
 def test_a_copy_that_deletes_before_its_source_and_a_namesake_are_named(source, copy, mirror):
@@ -75,3 +82,102 @@ def test_a_single_topic_of_a_backup_is_no_mirror(keep, tmp_path, source, new_mir
     ottla(None, "restore", "--from", store, "--topic", topic, "--data-dir", restored.data)
     topics.write(restored.start(), topic, [3])
     assert topics.numbers(topics.records(restored, topic)) == [0, 1, 2, 3]
+
+
+def test_a_consumer_that_has_started_too_early_holds_the_promotion_up(source, copy, mirror):
+    topic = topics.create(source, topics.unique("hasty"))
+    topics.write(source, topic, range(10))
+    topics.commit(source, topic, topic, 4)
+    mirror.start(topic).wait_for_round(topic)
+    assert [row["groups"] for row in mirror.rows("status", topic)] == [[topic]]
+
+    member = topics.consumer(copy, topic, max_poll_interval_ms=900_000)
+    member.subscribe([topic])
+    assert member.poll(SECONDS_MAX).offset() == 4
+    topics.commit(source, topic, topic, 10)
+
+    entry = f"{LOSS}these groups already have members here, and are behind the source, so they repeat its work: {topic}"
+    for verb, code in (("status", 0), ("verify", 0), ("promote", 2)):
+        assert entry in mirror.ask(verb, topic, code=code).stderr
+
+    member.close()
+    printed = mirror.ask("promote", topic, "--groups", f"{topic},billing-.*").stderr
+    assert "no group of the source matches 'billing-.*'" in printed and LOSS not in printed
+    assert topics.commits(copy, topic, topic) == [(10, "")]
+
+
+def test_waiting_jobs_hold_the_promotion_up_until_the_printed_command_has_run(source, copy, mirror):
+    topic = topics.create(source, topics.unique("jobs"))
+    topics.write(source, topic, range(10))
+    ottla(source, "group", "seek", topic, "--share", "--topic", topic, "--to", 3)
+    mirror.start(topic).wait_for_round(topic)
+
+    [entry] = [line for line in mirror.ask("promote", topic, code=2).stderr.splitlines() if line.startswith(LOSS)]
+    assert f"the share group {topic} has waiting jobs" in entry
+    ottla(copy, *entry.split("`")[1].split()[1:])
+
+    assert topic + " has waiting jobs" not in mirror.ask("promote", topic).stderr
+    assert ottla(copy, "consume", topic, "-g", topic, "--share", "-c", 7).stdout.split() == list("3456789")
+
+
+def test_schemas_that_came_after_the_import_hold_the_promotion_up_and_numbers_do_not(keep, tmp_path, new_mirror):
+    options = sources.OPTIONS | schema_registry.LISTENER
+    source, copy = (keep(brokers.Ottla(tmp_path / name, options)).start() for name in ("source", "copy"))
+    registry = schema_registry.Registry(source)
+
+    def record(subject, *fields):
+        described = [{"name": field, "type": "int", "default": 0} for field in fields]
+        schema = json.dumps({"type": "record", "name": "R", "fields": described})
+        _, registered = registry.call("POST", f"/subjects/{subject}/versions", {"schema": schema})
+        return b"\0" + registered["id"].to_bytes(4) + b"\2" * len(fields)
+
+    for topic in ("orders", "refunds", "sums"):
+        topics.create(source, topic)
+    first = record("orders-value", "total")
+    ottla(copy, "schema", "import", "--from", registry.url)
+
+    # Older records follow the new one, as when one producer of several is new.
+    topics.write(source, "orders", [record("orders-value", "total", "discount")])
+    topics.write(source, "orders", [first] * 100)
+    topics.write(source, "refunds", [record("refunds-value", "amount")])
+    topics.write(source, "sums", [(50_000_000).to_bytes(8)])
+    mirror = new_mirror(source.address, copy.address).start("*")
+    mirror.wait_until("the copies", lambda: len(mirror.rows("status", code=None)) == 3)
+    mirror.wait_for_round("*")
+
+    lack = "name schemas that this cluster's registry lacks"
+    for verb, code in (("status", 0), ("verify", 0), ("failover", 2), ("promote", 2)):
+        printed = mirror.ask(verb, "*", code=code).stderr
+        assert f"{LOSS}values of orders {lack}: 2" in printed and f"{LOSS}values of refunds {lack}: 3" in printed
+        assert "of sums" not in printed
+
+    ottla(copy, "schema", "import", "--from", registry.url)
+    assert "warning" not in mirror.ask("promote", "*").stderr
+
+
+def test_missing_acls_are_named_and_so_is_a_missing_right_to_compare_them(source, copy, mirror, new_mirror):
+    topic = topics.create(source, topics.unique("guarded"))
+    source.add_user(topic, "secret")
+    sources.allow(source, topic, "read", "--topic", topic)
+    mirror.start(topic).wait_for_round(topic)
+    assert "that the source has for these topics" in mirror.ask("status", topic).stderr
+
+    login = sources.password_login("SASL_PLAINTEXT", "SCRAM-SHA-512", topic, "secret")
+    printed = new_mirror(source.at("SASL"), copy.address, login).ask("status", topic).stderr
+    assert "not checked: ACLs: reading the source's ACLs" in printed and "Describe on the cluster" in printed
+
+
+def test_a_retired_broker_of_the_source_is_only_a_warning(keep, copy, new_mirror):
+    source = keep(SecureCluster(["ottla"] * 3, sources.SECURE_OPTIONS)).start()
+    topic = topics.create(source, topics.unique("shrunk"))
+    topics.write(source, topic, range(10))
+    topics.commit(source, topic, topic, 6)
+    source.add_user(topic, "secret")
+    sources.allow(source, topic, "read", "--topic", topic, "--group", topic)
+    source.nodes[3].stop()
+
+    login = sources.password_login("SASL_PLAINTEXT", "SCRAM-SHA-512", topic, "secret")
+    mirror = new_mirror(source.at("SASL"), copy.address, login).start(topic)
+    mirror.wait_for_round(topic)
+    assert "Describe on __consumer_offsets" in mirror.ask("promote", topic).stderr
+    assert topics.commits(copy, topic, topic) == [(6, "")]

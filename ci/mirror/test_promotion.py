@@ -5,7 +5,7 @@ import signal
 
 import brokers
 from clusters import wait_until
-from commands import get, ottla, rows
+from commands import get, http_url, ottla, rows
 from mirrors import SECONDS_MAX, finish
 from writers import Writer
 
@@ -178,8 +178,7 @@ def test_each_command_can_be_interrupted_and_repeated_and_none_writes_to_the_sou
 
 
 def test_the_notes_of_the_mirror_show_no_lag(keep, tmp_path, source, new_mirror):
-    address = f"127.0.0.1:{brokers.free_port()}"
-    copy = keep(brokers.Ottla(tmp_path / "copy", sources.OPTIONS | {"http.listener": address})).start()
+    copy = keep(brokers.Ottla(tmp_path / "copy", sources.OPTIONS | {"http.listener": "127.0.0.1:0"})).start()
     topic = topics.create(source, topics.unique("noted"))
     mirror = new_mirror(source.address, copy.address).start(topic)
     mirror.wait_for_round(topic)
@@ -190,7 +189,7 @@ def test_the_notes_of_the_mirror_show_no_lag(keep, tmp_path, source, new_mirror)
     assert [(row["group"], row["lag"]) for row in rows(copy, "group", "lag")] == [("billing", 6)]
 
     def lags():
-        return [line for line in get(f"http://{address}/metrics")[1].splitlines() if "consumergroup_lag_sum{" in line]
+        return [line for line in get(f"{http_url(copy)}/metrics")[1].splitlines() if "consumergroup_lag_sum{" in line]
 
     wait_until(lags)
     assert lags() == [f'kafka_consumergroup_lag_sum{{consumergroup="billing",topic="{topic}"}} 6']

@@ -26,7 +26,7 @@
 //! 2. For each leader at the source, a `copier` finds the `position` of its partitions, fetches,
 //!    and appends. `batches` decides what may be appended, and `requests` has the calls.
 //! 3. `rounds` copies the offsets of `groups`. `run` drives all these.
-//! 4. `status`, `verify` and `promotion` are the commands that end. They look for `omissions`.
+//! 4. `status`, `verify` and `promotion` are the commands that end. They print `findings`.
 //! 5. `trouble` has the reasons why a partition is not copied.
 
 use std::sync::Arc;
@@ -41,10 +41,10 @@ use crate::{Admin, Limits};
 mod batches;
 mod copier;
 mod creation;
+pub mod findings;
 pub mod following;
 pub mod groups;
 mod layout;
-mod omissions;
 mod position;
 pub mod promotion;
 mod requests;

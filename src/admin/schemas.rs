@@ -46,9 +46,9 @@ pub struct Entry {
 
 #[derive(Debug, Deserialize, Serialize)]
 pub struct Summary {
-    subject: String,
+    pub(crate) subject: String,
     version: i32,
-    id: i32,
+    pub(crate) id: i32,
     #[serde(default, alias = "schemaType")]
     format: Format,
 }

@@ -1,9 +1,11 @@
 //! `ottla mirror`: copies topics and groups from another cluster, and keeps every offset.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use indicatif::HumanDuration;
+use ottla_admin::mirror::findings::{Finding, Kind};
 use ottla_admin::mirror::promotion::{OpenTransaction, Promotion, Selection};
 use ottla_admin::mirror::trouble::Failed;
 use ottla_admin::mirror::{Clusters, Patterns, Settings, status, verify};
@@ -46,6 +48,7 @@ Examples:
   ottla mirror status
   ottla mirror status --from old 'pay-*'
 
+It lists the copied groups, and warns of what a cut-over would lose, double or change.
 The exit code is 10 if a partition has stopped, or no round has ended within a minute.";
 
 const VERIFY_EXAMPLES: &str = "\
@@ -60,7 +63,8 @@ Examples:
   ottla mirror promote --from old orders 'pay-*'
 
 Stop the producers and consumers at the source first, and leave `ottla mirror run` running.
-The exit code is 4 if it refuses, and 10 if the source has got records after the last check.";
+It lists what would be lost or doubled, and then asks. The exit code is 4 if the copy is not
+whole, and 10 if the source has got records after the last check.";
 
 const FAILOVER_EXAMPLES: &str = "\
 Examples:
@@ -128,7 +132,7 @@ struct Promote {
     /// The groups whose offsets are copied
     #[arg(long, value_name = "GROUP,...", value_delimiter = ',', default_value = "*")]
     groups: Vec<String>,
-    /// Do not ask if a group is ahead of the source, or the copy has deleted what the source keeps
+    /// Do not ask if data would be lost or doubled
     #[arg(short, long)]
     yes: bool,
 }
@@ -228,10 +232,29 @@ async fn show_status(
     session
         .output
         .rows(&["topic", "partitions", "lag", "round_age_ms", "source"], &status.topics)?;
-    status.warnings.iter().for_each(|line| output::warn(line));
+    print_groups(&status.topics);
+    print_findings(&status.findings);
 
     let lines = Vec::from_iter(status.topics.into_iter().flat_map(|row| row.problems));
     if lines.is_empty() { Ok(()) } else { Err(Failure::Several { code: CHECK_FAILED, lines }) }
+}
+
+/// The operator can tell a missing group only from this list.
+fn print_groups(topics: &[status::TopicStatus]) {
+    let Some(lists) = topics.iter().map(|row| row.groups.as_ref()).collect::<Option<Vec<_>>>()
+    else {
+        return;
+    };
+
+    let names = BTreeSet::from_iter(lists.into_iter().flatten().map(String::as_str));
+    let names = if names.is_empty() { "none".to_owned() } else { Vec::from_iter(names).join(", ") };
+    output::print_line(&visible(&format!(
+        "groups with offsets here: {names}. The source hides those that its user may not describe"
+    )));
+}
+
+fn print_findings(findings: &[Finding]) {
+    findings.iter().for_each(|finding| output::warn(&finding.to_string()));
 }
 
 async fn compare(
@@ -249,7 +272,7 @@ async fn compare(
     bar.finish_and_clear();
 
     printer.rows(&["topic", "partition", "from", "to", "records", "lag", "difference"], &rows)?;
-    verified.map_err(failed("the comparison is incomplete"))?;
+    print_findings(&verified.map_err(failed("the comparison is incomplete"))?);
 
     let differing = rows.iter().filter(|row| row.difference.is_some());
     match examples(differing.map(|row| format!("{}-{}", row.topic, row.partition))) {
@@ -276,11 +299,10 @@ impl Promote {
         ));
         let promotion = Promotion::prepare(&clusters, &settings).await;
         let promotion = promotion.map_err(failed("nothing was promoted"))?;
-        promotion.warnings.iter().for_each(|line| output::warn(line));
+        print_findings(&promotion.findings);
 
-        if !promotion.doubts.is_empty() {
-            promotion.doubts.iter().for_each(|line| output::warn(line));
-            session.confirm("Promote in spite of these warnings?", self.yes)?;
+        if promotion.findings.iter().any(|finding| finding.kind == Kind::LosesOrDoubles) {
+            session.confirm("Promote, although data would be lost or doubled?", self.yes)?;
         }
 
         let moved = promotion.execute(&clusters, &list_aborted(session.output.json)).await;
@@ -311,7 +333,7 @@ async fn fail_over(mut session: Session, names: Patterns, yes: bool) -> Result<(
     reach(&session.admin, what).await?;
     let selection = Selection::read(&session.admin, &names).await.map_err(failed(what))?;
 
-    warn_of_old_offsets(&session.admin, &selection).await;
+    warn_of_losses(&session.admin, &selection).await;
     let question = format!(
         "Stop mirroring {} for good? The records that were not copied yet will be missing.",
         examples(selection.all())
@@ -324,23 +346,20 @@ async fn fail_over(mut session: Session, names: Patterns, yes: bool) -> Result<(
 }
 
 /// A failover does not wait long for this, because the cluster may be in trouble, too.
-async fn warn_of_old_offsets(copy: &Admin, selection: &Selection) {
+async fn warn_of_losses(copy: &Admin, selection: &Selection) {
     let names = Patterns(selection.mirrors.clone());
-    let topics = match status::of_copy(&copy.within(ROUNDS_WAIT_MAX), &names).await {
-        Ok(status) => status.topics,
+    let status = match status::of_copy(&copy.within(ROUNDS_WAIT_MAX), &names).await {
+        Ok(status) => status,
         Err(failed) => {
             return output::warn(&format!("the time of the last round is unknown: {failed}"));
         }
     };
 
-    let unknown = topics.iter().filter(|row| row.round_age_ms.is_none());
-    let unknown = examples(unknown.map(|row| row.topic.clone()));
-    if !unknown.is_empty() {
-        output::warn(&format!(
-            "no round is known for {unknown}, so groups may lack their offsets. Check them with `ottla group lag`"
-        ));
+    print_findings(&status.findings);
+    if !status.topics.is_empty() {
+        print_groups(&status.topics);
     }
-    if let Some(age_ms) = topics.iter().filter_map(|row| row.round_age_ms).max() {
+    if let Some(age_ms) = status.topics.iter().filter_map(|row| row.round_age_ms).max() {
         let age = HumanDuration(Duration::from_millis(age_ms as u64));
         output::print_line(&format!("the offsets of groups are up to {age} old"));
     }

@@ -55,6 +55,13 @@ pub(super) async fn complete(
     }
 }
 
+/// Fails as the creation of the copy would, and creates nothing.
+pub(super) async fn validate(copy: &Admin, layout: &Layout, name: &str) -> Result<(), Failed> {
+    let creation = Creation { timeout_ms: copy.timeout_ms(), validate_only: true };
+    let created = creation.create(copy, &new_copy(layout, name, None)).await;
+    created.map_err(|error| Step::Create.failed(error).of(name))
+}
+
 fn new_copy(layout: &Layout, name: &str, at_source: Option<&Options>) -> NewTopic {
     let original = &layout.source.by_name[name];
     let cluster_id = layout.source.cluster_id.clone();

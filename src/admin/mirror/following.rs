@@ -147,19 +147,3 @@ pub(super) fn unreadable(topics: &str) -> String {
          `ottla config set`"
     )
 }
-
-/// A sentence for each copy whose options are not those of its source.
-pub(super) async fn differences(
-    copy: &Admin,
-    layout: &Layout,
-    at_source: &SourceOptions,
-) -> Result<Vec<String>, Failed> {
-    let Differences { changes, mut remarks } = Differences::read(copy, layout, at_source).await?;
-    for (topic, changes) in &changes {
-        remarks.push(format!("the copy of {topic} does not yet have {}", listed(changes)));
-    }
-
-    let hidden = at_source.iter().filter(|(_, options)| options.is_none());
-    remarks.extend(hidden.map(|(topic, _)| unreadable(topic)));
-    Ok(remarks)
-}

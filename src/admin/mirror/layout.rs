@@ -164,6 +164,11 @@ impl Topics {
         Ok(topics)
     }
 
+    pub(super) fn mirror_names(&self) -> impl Iterator<Item = &str> {
+        let mirrors = self.by_name.iter().filter(|(_, topic)| topic.mirrors().is_some());
+        mirrors.map(|(name, _)| name.as_str())
+    }
+
     pub(super) fn places(&self) -> Vec<&Place> {
         self.by_name.values().flat_map(|topic| &topic.places).collect()
     }
@@ -237,6 +242,11 @@ impl Layout {
             }
         }
         Layout { source, copy, links, stopped, incomplete, skipped }
+    }
+
+    /// The topics of the source that have no namesake here.
+    pub(super) fn absent(&self) -> impl Iterator<Item = &String> {
+        self.incomplete.iter().filter(|name| !self.copy.by_name.contains_key(*name))
     }
 
     pub(super) fn linked_topics(&self) -> BTreeSet<&str> {

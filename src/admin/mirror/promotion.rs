@@ -8,14 +8,15 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 
+use super::findings::{Finding, Moment, Survey};
+use super::following::{self, Differences};
 use super::groups::{self, Commits, GroupReader};
 use super::layout::{Layout, Place, Topics};
-use super::omissions::{self, Unmirrored};
 use super::position::{self, Located};
 use super::requests::{self, all_of};
 use super::rounds::{Ends, GroupOutcomes, Purpose, Round, Stability, not_yet};
 use super::trouble::{Failed, Step};
-use super::{Clusters, Patterns, Settings, following, retry};
+use super::{Clusters, Patterns, Settings, retry};
 use crate::client::fetch::LATEST;
 use crate::client::offsets::Isolation;
 use crate::config::mirror::SOURCE;
@@ -62,19 +63,10 @@ pub struct Promotion {
     pub groups: GroupOutcomes,
     /// The source has deleted these topics, so nothing shows whether their copies are whole.
     pub deleted: Vec<String>,
-    pub warnings: Vec<String>,
-    /// What the operator must accept before the promotion is executed.
-    pub doubts: Vec<String>,
+    /// The operator must accept those that lose or double data before the promotion is executed.
+    pub findings: Vec<Finding>,
     /// Those of the source, and of the copy, at the last round.
     ends: Offsets,
-}
-
-/// What the last round has found, beside that the copies are whole.
-struct LastRound {
-    other_options: Vec<String>,
-    early_deletions: Vec<String>,
-    deleted: Vec<String>,
-    groups: GroupOutcomes,
 }
 
 impl OpenTransaction {
@@ -194,42 +186,31 @@ impl Promotion {
         let noted = selection.own.iter().filter(|((topic, _), _)| former.contains(topic));
         ends.extend(noted.map(|(id, commit)| (id.clone(), commit.offset)));
 
-        let groups = GroupOutcomes::default();
         let mut promotion = Promotion {
             selection,
-            groups,
+            groups: GroupOutcomes::default(),
             deleted: Vec::new(),
-            warnings: Vec::new(),
-            doubts: Vec::new(),
+            findings: Vec::new(),
             ends,
         };
         if promotion.selection.mirrors.is_empty() {
             return Ok(promotion);
         }
 
-        let copy = &clusters.copy;
-        let named = retry(copy, || Layout::read(clusters, &settings.topics)).await?;
-        let Unmirrored { namesakes, absent } = Unmirrored::of(&named, &promotion.selection.own);
-        promotion.doubts.extend(namesakes);
-        promotion.warnings.extend(absent);
-
         let topics = Patterns(promotion.selection.mirrors.clone());
-        let settings = Settings { topics, ..settings.clone() };
-        let idle_ends = wait_until_idle(clusters, &settings).await?;
-        let last_round = || last_round(clusters, &settings, &idle_ends);
-        let LastRound { other_options, early_deletions, deleted, groups } =
-            retry(copy, last_round).await.map_err(into_refusal)?;
+        let of_mirrors = Settings { topics, ..settings.clone() };
+        let idle_ends = wait_until_idle(clusters, &of_mirrors).await?;
+        let last_round = || last_round(clusters, &of_mirrors, &idle_ends);
+        let (round, groups) = retry(&clusters.copy, last_round).await.map_err(into_refusal)?;
 
-        promotion.warnings.extend(other_options);
-        promotion.doubts.extend(early_deletions);
-        if !groups.ahead.is_empty() {
-            promotion.doubts.push(format!(
-                "these groups are further here than at the source, where they may have been reset: {}",
-                groups.ahead.join(", ")
-            ));
-        }
+        let survey = Survey::read(clusters, &settings.topics).await?;
+        let refusals =
+            retry(&clusters.copy, || follow_options(&clusters.copy, &round, &survey)).await?;
+        promotion.findings = survey.findings(&settings.groups, Moment::AfterLastRound, None).await;
+        promotion.findings.extend(refusals);
+
         promotion.groups = groups;
-        promotion.deleted = deleted;
+        promotion.deleted = round.layout.deleted().cloned().collect();
         promotion.ends.extend(idle_ends);
         Ok(promotion)
     }
@@ -322,7 +303,7 @@ async fn last_round(
     clusters: &Clusters,
     settings: &Settings,
     idle_ends: &Offsets,
-) -> Result<LastRound, Failed> {
+) -> Result<(Round, GroupOutcomes), Failed> {
     let round = Round::begin(clusters, settings, Purpose::Last).await?;
     check_selected(&round.layout, settings)?;
     if let Some(failed) = round.unread.values().next() {
@@ -366,15 +347,27 @@ async fn last_round(
         }
     }
 
-    let names = Vec::from_iter(settings.topics.0.iter().map(String::as_str));
-    let options = following::read_options(&clusters.source, &names).await?;
-    let early_deletions = omissions::early_deletions(clusters, &round.layout, &options).await?;
-    Ok(LastRound {
-        other_options: following::differences(&clusters.copy, &round.layout, &options).await?,
-        early_deletions: early_deletions.into_values().collect(),
-        deleted: round.layout.deleted().cloned().collect(),
-        groups: round.commit(&clusters.copy, settings, Purpose::Last).await?,
-    })
+    let groups = round.commit(&clusters.copy, settings, Purpose::Last).await?;
+    Ok((round, groups))
+}
+
+/// The retention of a copy begins with its promotion, so it must be that of the source by then.
+/// Returns a finding for each change that the copy refuses.
+async fn follow_options(
+    copy: &Admin,
+    round: &Round,
+    survey: &Survey<'_>,
+) -> Result<Vec<Finding>, Failed> {
+    let mut refusals = Vec::new();
+    for (topic, changes) in Differences::read(copy, &round.layout, &survey.options).await?.changes {
+        for failed in following::apply(copy, &round.layout, &topic, changes).await.failures {
+            if failed.is_transient() {
+                return Err(failed);
+            }
+            refusals.push(Finding::differs(failed.to_string()));
+        }
+    }
+    Ok(refusals)
 }
 
 /// A broker of the source is down or retired. Earlier rounds have copied the groups that it may

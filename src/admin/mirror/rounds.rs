@@ -53,7 +53,7 @@ pub(super) struct Round {
 
 /// The source's ends of the mirrored partitions.
 pub(super) struct Ends {
-    offsets: Offsets,
+    pub offsets: Offsets,
     /// The selected topics that are not being copied, or that have a partition without a known end.
     unread: BTreeMap<String, Failed>,
 }

@@ -1,23 +1,24 @@
 //! `ottla mirror status`: finds out by itself what a running mirror would do next, and changes nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
 
 use super::batches::{self, Response};
-use super::groups::{self, Commits, Note};
+use super::findings::{self, Finding, Moment, Survey};
+use super::groups::{self, Commits, GroupReader, Note};
 use super::layout::{Layout, Link, Topics};
-use super::omissions::{self, Unmirrored};
 use super::position::{self, BatchReader, Located, ReadBatch};
 use super::requests::{self, Wanted};
 use super::rounds::TombstoneDeadlines;
-use super::trouble::{Failed, Step, Stop, Trouble};
-use super::{Clusters, Patterns, following, retry};
+use super::trouble::{Failed, SLOWED_BY_QUOTA, Step, Stop, Trouble};
+use super::{Clusters, Patterns, creation, retry};
 use crate::Admin;
 use crate::client::fetch::LATEST;
 use crate::client::offsets::Isolation;
+use crate::protocol::error::ErrorCode;
 
 /// A mirror without a round for so long is in trouble, or does not run.
 const ROUND_AGE_MAX_MS: i64 = 60_000;
@@ -25,6 +26,8 @@ const ROUND_AGE_MAX_MS: i64 = 60_000;
 const PATIENCE: Duration = Duration::from_secs(5);
 /// The source sends this much of each partition that is behind.
 const NEXT_BYTES_MAX: u32 = 64 << 10;
+/// The creation of so many missing copies is tried out. More of them likely have the same cause.
+const VALIDATED_TOPICS_MAX: usize = 3;
 
 #[derive(Clone, Debug, Serialize)]
 pub struct TopicStatus {
@@ -38,47 +41,89 @@ pub struct TopicStatus {
     pub round_age_ms: Option<i64>,
     /// Each begins with the name of the topic, or of a partition.
     pub problems: Vec<String>,
+    /// The groups that have offsets in the copy. `None` if they cannot be read.
+    pub groups: Option<Vec<String>>,
     #[serde(skip)]
     is_late: bool,
 }
 
 pub struct Status {
     pub topics: Vec<TopicStatus>,
-    pub warnings: Vec<String>,
+    pub findings: Vec<Finding>,
+}
+
+/// By the name of the topic.
+type Rows = BTreeMap<String, TopicStatus>;
+
+/// One look at how the copying stands.
+struct Inspection {
+    rows: Rows,
+    findings: Vec<Finding>,
+    /// Whether a problem may pass in a moment.
+    may_pass: bool,
 }
 
 /// What the copy's cluster knows by itself.
 pub async fn of_copy(copy: &Admin, names: &Patterns) -> Result<Status, Failed> {
     let topics = retry(copy, || Topics::of_copy(copy, names)).await?;
-    let (rows, _) = rows_of(copy, &topics).await?;
-    Ok(Status { topics: rows.into_values().collect(), warnings: Vec::new() })
-}
-
-pub async fn of_both(clusters: &Clusters, names: &Patterns) -> Result<Status, Failed> {
-    let patient = clusters.copy.within(PATIENCE);
-    let mut retries = patient.retries();
-    loop {
-        let (status, may_pass) = inspect(clusters, names).await?;
-        if !may_pass || !retries.pause().await {
-            return Ok(status);
-        }
-    }
-}
-
-/// A row for each mirror, and the offsets of the mirror's own group.
-async fn rows_of(
-    copy: &Admin,
-    topics: &Topics,
-) -> Result<(BTreeMap<String, TopicStatus>, Commits), Failed> {
-    let mut rows = BTreeMap::new();
-    if topics.by_name.values().all(|topic| topic.mirrors().is_none()) {
-        return Ok((rows, Commits::new()));
+    if topics.mirror_names().next().is_none() {
+        return Ok(Status { topics: Vec::new(), findings: Vec::new() });
     }
 
     let own = groups::own_commits(copy).await?;
+    let findings = findings::of_copy(copy, &topics, &own).await;
+    Ok(Status::with_groups(copy, names, rows_of(copy, &topics, &own), findings).await)
+}
+
+pub async fn of_both(clusters: &Clusters, names: &Patterns) -> Result<Status, Failed> {
+    let copy = &clusters.copy;
+    let patient = copy.within(PATIENCE);
+    let mut retries = patient.retries();
+    loop {
+        let survey = Survey::read(clusters, names).await?;
+        let Inspection { rows, findings: own_findings, may_pass } =
+            inspect(clusters, &survey).await;
+        if may_pass && retries.pause().await {
+            continue;
+        }
+
+        let mut findings = survey.findings(&Patterns::all(), Moment::Running, None).await;
+        findings.extend(own_findings);
+        return Ok(Status::with_groups(copy, names, rows, findings).await);
+    }
+}
+
+impl Status {
+    async fn with_groups(
+        copy: &Admin,
+        names: &Patterns,
+        mut rows: Rows,
+        mut findings: Vec<Finding>,
+    ) -> Status {
+        match GroupReader::of_copy(copy, names).read(&Patterns::all()).await {
+            Ok(groups) => {
+                rows.values_mut().for_each(|row| row.groups = Some(Vec::new()));
+                for (name, group) in &groups.by_name {
+                    for topic in BTreeSet::from_iter(group.commits.keys().map(|(topic, _)| topic)) {
+                        let listed = rows.get_mut(topic).and_then(|row| row.groups.as_mut());
+                        listed.into_iter().for_each(|listed| listed.push(name.clone()));
+                    }
+                }
+            }
+            Err(failed) => findings.push(Finding::unchecked(format!("the groups here: {failed}"))),
+        }
+
+        findings.sort_unstable();
+        Status { topics: rows.into_values().collect(), findings }
+    }
+}
+
+/// A row for each mirror. `own` are the offsets of the mirror's own group.
+fn rows_of(copy: &Admin, topics: &Topics, own: &Commits) -> Rows {
+    let mut rows = Rows::new();
     for (name, topic) in &topics.by_name {
         let Some(source) = topic.mirrors() else { continue };
-        let note = Note::of_topic(&own, name);
+        let note = Note::of_topic(own, name);
         let age_ms = note.map(|note| copy.wall_ms().saturating_sub(note.time_ms()).max(0));
         let is_late = age_ms.is_none_or(|age_ms| age_ms > ROUND_AGE_MAX_MS);
 
@@ -87,7 +132,8 @@ async fn rows_of(
             let when = if has_round { "within a minute" } else { "yet" };
             format!(
                 "{name}: no round has ended {when}, so the copy and the offsets of groups are not \
-                 current. `ottla mirror run` does not run, or waits for a partition"
+                 current. `ottla mirror run` does not run, waits for a partition, or has left \
+                 the topic out"
             )
         });
         let row = TopicStatus {
@@ -97,34 +143,27 @@ async fn rows_of(
             lag: None,
             round_age_ms: age_ms.filter(|_| has_round),
             problems: problem.into_iter().collect(),
+            groups: None,
             is_late,
         };
         rows.insert(name.clone(), row);
     }
-    Ok((rows, own))
+    rows
 }
 
-/// Also returns whether a problem may pass in a moment.
-async fn inspect(clusters: &Clusters, names: &Patterns) -> Result<(Status, bool), Failed> {
+async fn inspect(clusters: &Clusters, survey: &Survey<'_>) -> Inspection {
     let Clusters { source, copy, .. } = clusters;
-    let layout = retry(copy, || Layout::read(clusters, names)).await?;
-    let (mut rows, own) = rows_of(copy, &layout.copy).await?;
-
-    let at_source = rows.keys().filter(|name| layout.source.by_name.contains_key(*name));
-    let options =
-        following::read_options(source, &Vec::from_iter(at_source.map(String::as_str))).await?;
-    let mut warnings = following::differences(copy, &layout, &options).await?;
-    let Unmirrored { namesakes, absent } = Unmirrored::of(&layout, &own);
-    warnings.extend(namesakes.into_iter().chain(absent));
-    match omissions::early_deletions(clusters, &layout, &options).await {
-        Ok(found) => warnings.extend(found.into_values()),
-        Err(failed) => warnings.push(format!("the starts of the logs are not compared: {failed}")),
-    }
+    let Survey { layout, own, options, .. } = survey;
+    let mut rows = rows_of(copy, &layout.copy, own);
+    let mut findings = Vec::new();
 
     let links = Vec::from_iter(&layout.links);
     let mut all = position::locate(source, copy, &links).await;
-    let deadlines = TombstoneDeadlines::new(&layout, &own, &options);
-    check_next_batches(source, &links, &deadlines, &mut all).await;
+    let deadlines = TombstoneDeadlines::new(layout, own, options);
+    if check_next_batches(source, &links, &deadlines, &mut all).await.is_throttled {
+        findings.push(Finding::differs(SLOWED_BY_QUOTA.to_owned()));
+    }
+    check_appends(copy, &links, &rows, &mut all).await;
 
     let committed = Isolation::ReadCommitted;
     let stable =
@@ -150,10 +189,17 @@ async fn inspect(clusters: &Clusters, names: &Patterns) -> Result<(Status, bool)
         }
     }
 
-    for (name, row) in &mut rows {
+    findings.extend(check_topics(copy, layout, &mut rows).await);
+    Inspection { rows, findings, may_pass }
+}
+
+/// Adds to `rows` what stops a whole topic.
+async fn check_topics(copy: &Admin, layout: &Layout, rows: &mut Rows) -> Vec<Finding> {
+    let mut warnings = Vec::new();
+    for (name, row) in rows {
         if layout.stopped.get(name) == Some(&Stop::Deleted) {
+            // No round waits for such a topic, and none notes it.
             row.problems.clear();
-            warnings.push(format!("{name}: {}", Stop::Deleted));
         } else if let Some(stop) = layout.stopped.get(name) {
             row.problems.push(format!("{name}: {stop}"));
         } else if layout.incomplete.contains(name) {
@@ -163,16 +209,44 @@ async fn inspect(clusters: &Clusters, names: &Patterns) -> Result<(Status, bool)
             warnings.push(format!("{name} mirrors another cluster than that of --from"));
         }
     }
-    Ok((Status { topics: rows.into_values().collect(), warnings }, may_pass))
+
+    for name in layout.absent().take(VALIDATED_TOPICS_MAX) {
+        let refusal = creation::validate(copy, layout, name).await.err();
+        warnings.extend(
+            refusal
+                .filter(|failed| !failed.error.is(ErrorCode::TopicAlreadyExists))
+                .map(|failed| failed.to_string()),
+        );
+    }
+    warnings.into_iter().map(Finding::differs).collect()
 }
 
-/// Stops each position at which a mirror could not append the next batches of the source.
-async fn check_next_batches(
+/// Stops the position of each copy that is behind, has had no round for long, and takes no append.
+async fn check_appends(copy: &Admin, links: &[&Link], rows: &Rows, all: &mut [Located]) {
+    let mut stalled = Vec::from_iter(links.iter().zip(all));
+    stalled.retain(|(link, located)| {
+        let is_behind = located.bounds.is_some_and(|bounds| bounds.lag() > 0);
+        is_behind && located.position.is_ok() && rows[&*link.copy.topic].is_late
+    });
+
+    let places = Vec::from_iter(stalled.iter().map(|(link, _)| &link.copy));
+    for ((_, located), result) in
+        stalled.into_iter().zip(requests::are_mirrors(copy, &places).await)
+    {
+        if let Err(failed) = result {
+            located.position = Err(failed.into());
+        }
+    }
+}
+
+/// Stops each position at which a mirror could not append the next batches of the source. Returns
+/// the reader, which has finished.
+async fn check_next_batches<'a>(
     source: &Admin,
-    links: &[&Link],
+    links: &[&'a Link],
     deadlines: &TombstoneDeadlines,
     all: &mut [Located],
-) {
+) -> BatchReader<'a> {
     let check = |located: &mut Located, link: &Link, records: &Bytes| {
         let (Some(bounds), Ok(position)) = (located.bounds, &located.position) else { return };
         let may_lack_tombstones = deadlines.has_passed(&link.copy.topic, source.wall_ms());
@@ -205,4 +279,5 @@ async fn check_next_batches(
             }
         }
     }
+    reader
 }

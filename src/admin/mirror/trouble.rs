@@ -83,7 +83,9 @@ pub struct Failed {
 pub(super) enum Step {
     ReadSource,
     ReadSourceGroups,
+    ReadSourceAcls,
     ReadCopy,
+    ReadCopyAcls,
     ReadCopyOptions,
     ReadCopyGroups,
     Create,
@@ -122,6 +124,8 @@ impl Step {
         match self {
             Step::ReadSource => ("reading the source", "Read on the topic"),
             Step::ReadSourceGroups => ("reading the source's groups", "Describe on the group"),
+            Step::ReadSourceAcls => ("reading the source's ACLs", "Describe on the cluster"),
+            Step::ReadCopyAcls => ("reading the ACLs here", "Describe on the cluster"),
             Step::ReadCopy => ("reading the copy", "Read on the topic"),
             Step::ReadCopyOptions => ("reading the copy's options", "DescribeConfigs on the topic"),
             Step::ReadCopyGroups => ("reading the copy's groups", "Describe on the group"),

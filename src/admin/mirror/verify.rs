@@ -2,7 +2,7 @@
 //!
 //! Two records at one offset must be equal. In a compacted topic, a record may be missing on one
 //! side, but each key must have its last value at the same offset. The offsets that only one side
-//! has reached are not compared, and `omissions` judges those that only the source still has.
+//! has reached are not compared, and `findings` judges those that only the source still has.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -12,18 +12,20 @@ use serde::Serialize;
 
 use self::last_values::{Keys, LastValues, Verdict};
 use super::batches::{self, Content};
-use super::following::SourceOptions;
-use super::layout::{self, Layout, Options, Place, Topics};
+use super::findings::schemas::{SchemaUse, TopicUse};
+use super::findings::{Finding, Moment, Survey, records};
+use super::layout::{self, Options, Place, Topics};
 use super::promotion::Selection;
 use super::requests::{self, Fetch, Wanted};
 use super::rounds::not_yet;
 use super::trouble::{Failed, Step, Stop, Trouble};
-use super::{Clusters, Patterns, following, omissions, retry};
+use super::{Clusters, Patterns, retry};
 use crate::client::CallError;
 use crate::client::aborted::AbortedTransactions;
 use crate::client::fetch::{EARLIEST, LATEST};
 use crate::client::offsets::Isolation;
 use crate::protocol::records::batch::Batch;
+use crate::words::examples;
 use crate::{Admin, Error, Retries, only};
 
 mod last_values;
@@ -72,53 +74,66 @@ enum Comparison {
     Differs(String),
 }
 
-/// Calls `on_verified` for each partition of the selected mirrors, and of former ones.
+/// Calls `on_verified` for each partition of the selected mirrors, and of former ones, unless the
+/// source has deleted their topic.
 pub async fn verify(
     clusters: &Clusters,
     names: &Patterns,
     on_verified: &mut (dyn FnMut(Verified) + Send),
-) -> Result<(), Failed> {
+) -> Result<Vec<Finding>, Failed> {
     let Clusters { source, copy, .. } = clusters;
-    let names = Patterns(Selection::read(copy, names).await?.all());
-    let layout = retry(copy, || Layout::read(clusters, &names)).await?;
-    let options =
-        following::read_options(source, &Vec::from_iter(names.0.iter().map(String::as_str)))
-            .await?;
+    let selection = Selection::read(copy, names).await?;
+    let mut selected = selection.all();
+    selected.sort_unstable();
+
     let early_deletions = || async {
-        omissions::early_deletions(clusters, &Layout::read(clusters, &names).await?, &options).await
+        let survey = Survey::read(clusters, names).await?;
+        Ok((records::early_deletions(&survey).await?, survey))
     };
-    let mut early_deletions = retry(copy, early_deletions).await?;
+    let (mut early_deletions, survey) = retry(copy, early_deletions).await?;
 
     // The layout knows that only of mirrors, and not of former ones.
-    let missing =
-        layout.copy.by_name.keys().filter(|name| !layout.source.by_name.contains_key(*name));
+    let missing = selected.iter().filter(|name| !survey.layout.source.by_name.contains_key(*name));
     let deleted = layout::deleted_among(source, &Vec::from_iter(missing.cloned())).await?;
 
+    let mut schemas = SchemaUse::default();
     let mut failure = None;
-    for name in layout.copy.by_name.keys().filter(|name| !deleted.contains(name)) {
+    for name in selected.iter().filter(|name| !deleted.contains(name)) {
         let mut on_partition = |mut verified: Verified| {
             let id = (verified.topic.clone(), verified.partition);
             verified.difference = verified.difference.or(early_deletions.remove(&id));
             on_verified(verified);
         };
-        match verify_topic(clusters, &layout, &options, name, &mut on_partition).await {
+        match verify_topic(clusters, &survey, name, schemas.of_topic(name), &mut on_partition).await
+        {
             // The next topic may wait for the same broker.
             Err(failed) if matches!(*failed.error, Error::Call { .. }) => return Err(failed),
             Err(failed) => _ = failure.get_or_insert(failed),
             Ok(()) => {}
         }
     }
-    failure.map_or(Ok(()), Err)
+    failure.map_or(Ok(()), Err)?;
+
+    // The comparison may have taken hours.
+    let survey = Survey::read(clusters, names).await?;
+    let mut findings = survey.findings(&Patterns::all(), Moment::Running, Some(&schemas)).await;
+    if !deleted.is_empty() {
+        let text = format!("the records of {}, which the source has deleted", examples(deleted));
+        findings.push(Finding::unchecked(text));
+    }
+    Ok(findings)
 }
 
 async fn verify_topic(
     clusters: &Clusters,
-    layout: &Layout,
-    options: &SourceOptions,
+    Survey { layout, options, .. }: &Survey<'_>,
     name: &str,
+    schemas: &mut TopicUse,
     on_verified: &mut (dyn FnMut(Verified) + Send),
 ) -> Result<(), Failed> {
-    let topic = &layout.copy.by_name[name];
+    let Some(topic) = layout.copy.by_name.get(name) else {
+        return Err(not_yet(format!("the copy of {name} has just been deleted")));
+    };
     let stop = layout.stopped.get(name).cloned();
     let original = stop.map_or(layout.source.by_name.get(name).ok_or(Stop::NoTopic), Err);
     let original = original.map_err(|stop| Trouble::from(stop).into_failed().of(name))?;
@@ -138,7 +153,7 @@ async fn verify_topic(
             Side { admin: &clusters.source, step: Step::ReadSource, place: place.clone() },
             Side { admin: &clusters.copy, step: Step::ReadCopy, place: copied.clone() },
         ];
-        let verified = verify_partition(sides, may_be_compacted).await;
+        let verified = verify_partition(sides, may_be_compacted, schemas).await;
         on_verified(verified.map_err(|failed| failed.of(place))?);
     }
     Ok(())
@@ -147,6 +162,7 @@ async fn verify_topic(
 async fn verify_partition(
     mut sides: [Side<'_>; 2],
     may_be_compacted: bool,
+    schemas: &mut TopicUse,
 ) -> Result<Verified, Failed> {
     let mut attempts = 1;
     loop {
@@ -155,7 +171,8 @@ async fn verify_partition(
         let to = original.end.min(copied.end);
         let common = original.start.max(copied.start).min(to)..to;
 
-        let (records, difference) = match compare(&sides, &common, may_be_compacted).await {
+        let (records, difference) = match compare(&sides, &common, may_be_compacted, schemas).await
+        {
             Err(failed) if failed.has_moved() && attempts < ATTEMPTS_MAX => {
                 attempts += 1;
                 continue;
@@ -180,6 +197,7 @@ async fn compare(
     sides: &[Side<'_>; 2],
     offsets: &Range<i64>,
     may_be_compacted: bool,
+    schemas: &mut TopicUse,
 ) -> Result<Comparison, Failed> {
     let mut passes = vec![Keys::ALL];
     let mut records = 0;
@@ -187,7 +205,7 @@ async fn compare(
         let offset_count = (offsets.end - offsets.start) as u64;
         let mut values = may_be_compacted.then(|| LastValues::new(keys.clone(), offset_count));
 
-        match compare_once(sides, offsets, values.as_mut()).await? {
+        match compare_once(sides, offsets, values.as_mut(), schemas).await? {
             Some(Comparison::Equal { records: equal }) => records = equal,
             Some(differs) => return Ok(differs),
             None => {
@@ -214,6 +232,7 @@ async fn compare_once(
     sides: &[Side<'_>; 2],
     offsets: &Range<i64>,
     mut values: Option<&mut LastValues>,
+    schemas: &mut TopicUse,
 ) -> Result<Option<Comparison>, Failed> {
     let mut readers = sides.clone().map(|side| Records::new(side, offsets.clone()));
     let mut equal = 0;
@@ -232,6 +251,7 @@ async fn compare_once(
             return Ok(Some(Comparison::Differs(format!("{words} offset {offset}"))));
         }
         equal += u64::from(pair.iter().all(Option::is_some));
+        pair[1].iter().for_each(|copied| schemas.add(&copied.record));
 
         if let Some(values) = &mut values {
             values.add(offset, pair.each_ref().map(|side| Some(&side.as_ref()?.record)));
