@@ -14,7 +14,7 @@ from brokers import ROOT
 SHARES = {
     "clients": 14,
     "console": 2,
-    "mirror": 4,
+    "mirror": 8,
     "operations": 11,
     "programs": 22,
     "queues": 3,
