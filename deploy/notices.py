@@ -1,5 +1,8 @@
 #!/usr/bin/env python3
-"""Prints the licences and notices of all that the binary for this system includes. It needs Cargo."""
+"""Prints the licences and notices of all that the binary includes. It needs Cargo.
+
+    deploy/notices.py [TARGET]      the target is that of this system by default
+"""
 
 import html
 import json
@@ -32,13 +35,13 @@ def output(*command: str) -> str:
     return done.stdout.strip()
 
 
-def linked_crates() -> list[Component]:
+def linked_crates(target: str) -> list[Component]:
     # `cargo metadata` knows where the sources are, but its graph has the features of the whole workspace.
-    tree = output("cargo", "tree", *CARGO_FLAGS, "--package=ottla", "--edges=normal,no-proc-macro", "--prefix=none")
+    selection = ["--package=ottla", "--edges=normal,no-proc-macro", f"--target={target}"]
+    tree = output("cargo", "tree", *CARGO_FLAGS, *selection, "--prefix=none")
     linked = set(re.findall(r"^(\S+) v(\S+)", tree, re.MULTILINE))
 
-    host = output("rustc", "--print", "host-tuple")
-    metadata = json.loads(output("cargo", "metadata", *CARGO_FLAGS, "--format-version=1", f"--filter-platform={host}"))
+    metadata = json.loads(output("cargo", "metadata", *CARGO_FLAGS, "--format-version=1", f"--filter-platform={target}"))
     packages = {(package["name"], package["version"]): package for package in metadata["packages"]}
     return [crate(packages[key]) for key in sorted(linked) if packages[key]["source"]]
 
@@ -75,8 +78,10 @@ def console() -> Component:
 
 
 def main() -> None:
+    target = sys.argv[1] if len(sys.argv) > 1 else output("rustc", "--print", "host-tuple")
+
     titles_by_text: dict[str, set[str]] = defaultdict(set)
-    for component in [*linked_crates(), console(), standard_library()]:
+    for component in [*linked_crates(target), console(), standard_library()]:
         for text in component.texts:
             titles_by_text[text.strip()].add(component.title)
 

@@ -7,7 +7,6 @@ import argparse
 import base64
 import hashlib
 import platform
-import re
 import stat
 import sys
 import tomllib
@@ -15,20 +14,23 @@ import zipfile
 from pathlib import Path
 from typing import Any
 
+import portability
+
 SOURCE = Path(__file__).resolve().parent / "python"
 LICENCE_FILES = ["LICENSE", "NOTICES"]
 
 
-def platform_tag(binary: bytes) -> str:
-    """The tag makes pip refuse a system whose C library is too old."""
+def local_tag() -> str:
+    """This tag promises nothing about the libraries of a system."""
     if sys.platform == "darwin":
         return f"macosx_11_0_{platform.machine()}"
+    return f"linux_{platform.machine()}"
 
-    # A wheel for manylinux must not need the libraries of Kerberos.
-    glibc_minors = [int(minor) for minor in re.findall(rb"\0GLIBC_2\.(\d+)", binary)]
-    if not glibc_minors or b"\0libgssapi_krb5.so" in binary:
-        return f"linux_{platform.machine()}"
-    return f"manylinux_2_{max(glibc_minors)}_{platform.machine()}"
+
+def portable_tag(architecture: str) -> str:
+    """This tag makes pip refuse a system whose C library is too old. `deploy/binary` has checked that it is true."""
+    major, minor = portability.OLDEST_GLIBC
+    return f"manylinux_{major}_{minor}_{architecture}"
 
 
 def text(*lines: str) -> bytes:
@@ -60,10 +62,10 @@ def record_line(name: str, content: bytes) -> str:
     return f"{name},sha256={digest},{len(content)}"
 
 
-def pack(staged: Path, version: str, out: Path, level: int) -> Path:
+def pack(staged: Path, version: str, out: Path, level: int, platform_tag: str) -> Path:
     project = tomllib.loads((SOURCE / "pyproject.toml").read_text())["project"]
     binary = (staged / "ottla").read_bytes()
-    tag = f"py3-none-{platform_tag(binary)}"
+    tag = f"py3-none-{platform_tag}"
     script = f"ottla-{version}.data/scripts/ottla"
     info = f"ottla-{version}.dist-info"
 
@@ -90,4 +92,10 @@ if __name__ == "__main__":
     parser.add_argument("version")
     parser.add_argument("out", type=Path, help="the folder for the wheel")
     parser.add_argument("level", type=int, help="the level of compression, from 1 to 9")
-    print(pack(**vars(parser.parse_args())))
+    kind = parser.add_mutually_exclusive_group(required=True)
+    kind.add_argument("--portable", metavar="ARCHITECTURE", help="the binary needs only the oldest supported glibc")
+    kind.add_argument("--local", action="store_true", help="the binary may need the libraries of this system")
+    arguments = parser.parse_args()
+
+    platform_tag = local_tag() if arguments.local else portable_tag(arguments.portable)
+    print(pack(arguments.staged, arguments.version, arguments.out, arguments.level, platform_tag))

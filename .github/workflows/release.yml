@@ -15,7 +15,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 120
     container:
-      # The binary must not need a newer C library than the image has.
+      # Zig links the binary against an older C library than this one, and deploy/release checks that.
       image: rust:1.95-bookworm
       options: --privileged
     env: { BUILDAH_ISOLATION: chroot, STORAGE_DRIVER: vfs }
@@ -23,7 +23,7 @@ jobs:
       - uses: actions/checkout@v5
         with: { persist-credentials: false }
       - run: git config --global --add safe.directory "$PWD"
-      - run: ci/tools buildah ca-certificates dpkg-dev python3
+      - run: ci/tools buildah ca-certificates dpkg-dev python3 python3-venv
       - run: deploy/release
       - uses: actions/upload-artifact@v4
         with:

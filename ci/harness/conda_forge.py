@@ -9,8 +9,13 @@ from brokers import TARGET
 
 
 def program(name: str, package: str) -> Path:
+    return installed(name, package, f"bin/{name}")
+
+
+def installed(name: str, package: str, inside: str) -> Path:
+    """The path of a file or a folder of the package."""
     prefix: Path = TARGET / "ci" / name
-    path = prefix / "bin" / name
+    path = prefix / inside
     if not path.exists():
         if not shutil.which("micromamba"):
             raise RuntimeError(f"install micromamba, or put {name} at {path}")

@@ -5,6 +5,7 @@ import subprocess
 import sys
 import sysconfig
 
+import binaries
 import pytest
 from brokers import ROOT
 
@@ -16,7 +17,8 @@ PRINT_GREETING = 'echo hello | "$0" produce greetings && "$0" consume greetings 
 @pytest.fixture(scope="module")
 def dist(tmp_path_factory):
     folder = tmp_path_factory.mktemp("dist")
-    subprocess.run([ROOT / "deploy/dist", "--debug", folder], check=True)
+    # The binary under test is built with this system's libraries. ci/platforms/test_old_glibc.py has the portable one.
+    subprocess.run([ROOT / "deploy/dist", "--debug", "--local", folder], check=True)
     return folder
 
 
@@ -33,8 +35,33 @@ def test_the_tarball_has_its_checksum_and_serves(dist, tmp_path):
     assert subprocess.check_output(command, cwd=tmp_path, text=True, timeout=120) == "hello\n"
 
 
+def pretend_ottla(folder, code, *options):
+    """A program in C that prints the version of Ottla, and links what `code` uses."""
+    version = subprocess.check_output([binaries.OTTLA, "--version"], text=True).strip()
+    (folder / "main.c").write_text(f'#include <stdio.h>\n{code}\nint main(void) {{ puts("{version}"); }}\n')
+    subprocess.run(["cc", "-o", folder / "ottla", folder / "main.c", *options], check=True)
+    return folder / "ottla"
+
+
+@pytest.mark.parametrize(
+    ("code", "options", "obstacle"),
+    [
+        ("int gettid(void); int (*used)(void) = gettid;", [], "GLIBC_2.30"),
+        ("", ["-Wl,--no-as-needed", "-lgssapi_krb5"], "libgssapi_krb5.so.2"),
+    ],
+)
+def test_a_binary_that_an_old_system_cannot_start_is_not_packaged(tmp_path, code, options, obstacle):
+    environment = os.environ | {"OTTLA": str(pretend_ottla(tmp_path, code, *options))}
+    command = [ROOT / "deploy/dist", tmp_path / "out"]
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+
+    assert done.returncode == 1 and obstacle in done.stderr, done.stderr
+    assert list((tmp_path / "out").iterdir()) == []
+
+
 def test_the_wheel_gives_pytest_a_node_and_a_cluster(dist, tmp_path):
     [wheel] = dist.glob("*.whl")
+    assert "manylinux" not in wheel.name
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "venv"], check=True)
     python = tmp_path / "venv/bin/python"
     subprocess.run([sys.executable, "-m", "pip", "--python", python, "install", "-q", "--no-index", wheel], check=True)
