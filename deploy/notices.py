@@ -41,7 +41,8 @@ def linked_crates(target: str) -> list[Component]:
     tree = output("cargo", "tree", *CARGO_FLAGS, *selection, "--prefix=none")
     linked = set(re.findall(r"^(\S+) v(\S+)", tree, re.MULTILINE))
 
-    metadata = json.loads(output("cargo", "metadata", *CARGO_FLAGS, "--format-version=1", f"--filter-platform={target}"))
+    listing = output("cargo", "metadata", *CARGO_FLAGS, "--format-version=1", f"--filter-platform={target}")
+    metadata = json.loads(listing)
     packages = {(package["name"], package["version"]): package for package in metadata["packages"]}
     return [crate(packages[key]) for key in sorted(linked) if packages[key]["source"]]
 

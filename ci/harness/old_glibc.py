@@ -1,4 +1,4 @@
-"""The real glibc of RHEL 8, which is the oldest that the packages support. conda-forge has it for both architectures."""
+"""The real glibc of RHEL 8, which is the oldest that the packages support. It comes from conda-forge."""
 
 import shutil
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""A machine that QEMU emulates in software. It has no network card: the host reaches it through virtio's serial ports."""
+"""A machine that QEMU emulates in software. It has no network card, so the host reaches it through serial ports."""
 
 import contextlib
 import socket

@@ -54,7 +54,7 @@ class History:
         self.acknowledged_end = log_end
 
     def forget_destroyed(self, files: list[bytes]) -> int:
-        """The promise ends with the last acknowledged record that is still in a file. Returns how many are behind it."""
+        """Excuses the acknowledged records behind the last one that is still in a file. Returns their number."""
         promised_end = self.acknowledged_end
         while self.acknowledged_end and not any(self.sent[self.acknowledged_end - 1].value in file for file in files):
             self.acknowledged_end -= 1

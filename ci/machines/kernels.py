@@ -55,7 +55,8 @@ class Archive:
             (home / folder).mkdir(parents=True)
         (home / "status").touch()
 
-        mirrors = output("apt-get", "indextargets", "--format", "$(REPO_URI)", "Origin: Debian", "Label: Debian").split()
+        main_archive = ["Origin: Debian", "Label: Debian"]
+        mirrors = output("apt-get", "indextargets", "--format", "$(REPO_URI)", *main_archive).split()
         mirror = mirrors[0] if mirrors else "http://deb.debian.org/debian"
         (home / "sources.list").write_text(f"deb [signed-by={KEYRING}] {mirror} {suite} main\n")
 

@@ -14,6 +14,7 @@ FOLLOWER = 2
 CONTROLLER_ADDRESS = "127.0.0.1:9090"
 WAIT_MS_MAX = 1000 * WAIT_SECONDS_MAX
 
+FLAGS = f"--cluster-id {CLUSTER_ID} --log-format plain --http off --shutdown-grace {WAIT_SECONDS_MAX}s"
 OPTIONS = {
     "controller.listener.names": "CONTROLLER",
     "controller.quorum.voters": f"{LEADER}@{CONTROLLER_ADDRESS}",
@@ -79,7 +80,7 @@ class Node:
             own_options["listeners"] = f"PLAINTEXT://127.0.0.1:{tcp_port},CONTROLLER://{CONTROLLER_ADDRESS}"
 
         flags = " ".join(f"-D {key}={value}" for key, value in (OPTIONS | own_options | options).items())
-        ottla = f"ottla --cluster-id {CLUSTER_ID} --log-format plain --http off --shutdown-grace {WAIT_SECONDS_MAX}s {flags}"
+        ottla = f"ottla {FLAGS} {flags}"
         supervised = f"set +e; {ottla} & echo $! >/tmp/pid{self.id}; wait $!; echo exited with $?"
         self.guest.run(f"({supervised}) >{self.log_port.path} 2>&1 &")
 

@@ -75,7 +75,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="ci/machines/run", description=__doc__)
     parser.add_argument("cells", nargs="*", metavar="CELL", help=f"all by default: {', '.join(plan.CELLS)}")
     parser.add_argument("--seed", type=int, help="picks the records and the place of each cut; by default ci/seed")
-    parser.add_argument("--landing", action="store_true", help="one cell, or none if its code is the same as in CI_BASE")
+    parser.add_argument("--landing", action="store_true", help="one cell, unless nothing has changed since CI_BASE")
     arguments = parser.parse_args()
 
     if unknown := [name for name in arguments.cells if name not in plan.CELLS]:

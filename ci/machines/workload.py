@@ -190,7 +190,7 @@ class Workload:
         if partition["error_code"] in NOT_YET_ERRORS:
             return None
         if partition["error_code"]:
-            raise Failure(f"node {node.id} answers a fetch of {history} at {offset} with error {partition['error_code']}")
+            raise Failure(f"node {node.id} refuses a fetch of {history} at {offset}: error {partition['error_code']}")
         return bytes(partition["records"] or b"")
 
     def read_checked(self, nodes: Nodes, node_id: int, history: History) -> dict[int, Record]:

@@ -1,4 +1,4 @@
-"""The tarball and the wheel are built for glibc 2.28, for both architectures. `ci/machines/run` runs the one for ARM."""
+"""The tarball and the wheel need only glibc 2.28. `ci/machines/run` runs the binary of the other architecture."""
 
 import os
 import platform
