@@ -53,6 +53,12 @@ def test_both_packages_have_one_binary_with_its_symbols_and_the_wheel_names_its_
         assert files.read(script) == binary.read_bytes()
 
 
+def test_the_debian_package_of_that_binary_depends_on_that_glibc(tmp_path, monkeypatch):
+    monkeypatch.setenv("OTTLA", str(unpack_new_tarball(platform.machine(), tmp_path)))
+    package = run(ROOT / "deploy/deb/build").strip()
+    assert run("dpkg-deb", "--field", package, "Depends").strip() == "libc6 (>= 2.28), passwd"
+
+
 def test_the_tarball_serves_a_record_with_no_other_library_than_that_glibc(tmp_path):
     root = unpack_new_tarball(platform.machine(), tmp_path).parent
     old_glibc.copy_into(root, platform.machine())
