@@ -145,7 +145,8 @@ class Guest:
         kernel_options = " ".join([f"console={emulator.console}", *KERNEL_OPTIONS, *variables])
 
         command = [
-            *(f"qemu-system-{architecture}", *emulator.options, "-accel", "tcg", "-smp", "2"),
+            # With a second core, QEMU may run stale code while the kernel patches itself, and the kernel then panics.
+            *(f"qemu-system-{architecture}", *emulator.options, "-accel", "tcg", "-smp", "1"),
             *("-m", str(self.machine.memory_mib), "-nodefaults", "-no-reboot", "-nic", "none", "-display", "none"),
             *("-kernel", str(boot.image), "-initrd", str(boot.initrd), "-append", kernel_options),
             *("-serial", f"file:{self.folder / 'kernel.log'}"),
