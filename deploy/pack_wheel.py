@@ -20,15 +20,17 @@ SOURCE = Path(__file__).resolve().parent / "python"
 LICENCE_FILES = ["LICENSE", "NOTICES"]
 
 
-def local_tag() -> str:
-    """This tag promises nothing about the libraries of a system."""
-    if sys.platform == "darwin":
+def platform_tag(binary: Path, triple: str) -> str:
+    """The tag makes pip refuse a system whose C library is too old."""
+    if "darwin" in triple:
         return f"macosx_11_0_{platform.machine()}"
-    return f"linux_{platform.machine()}"
 
+    architecture = triple.partition("-")[0]
+    if needs := portability.obstacles(binary):
+        warning = f"warning: the binary needs {', '.join(needs)}, so its packages suit only systems like this one"
+        print(warning, file=sys.stderr)
+        return f"linux_{architecture}"
 
-def portable_tag(architecture: str) -> str:
-    """This tag makes pip refuse a system whose C library is too old. `deploy/binary` has checked that it is true."""
     major, minor = portability.OLDEST_GLIBC
     return f"manylinux_{major}_{minor}_{architecture}"
 
@@ -62,10 +64,10 @@ def record_line(name: str, content: bytes) -> str:
     return f"{name},sha256={digest},{len(content)}"
 
 
-def pack(staged: Path, version: str, out: Path, level: int, platform_tag: str) -> Path:
+def pack(staged: Path, version: str, out: Path, level: int, triple: str) -> Path:
     project = tomllib.loads((SOURCE / "pyproject.toml").read_text())["project"]
     binary = (staged / "ottla").read_bytes()
-    tag = f"py3-none-{platform_tag}"
+    tag = f"py3-none-{platform_tag(staged / 'ottla', triple)}"
     script = f"ottla-{version}.data/scripts/ottla"
     info = f"ottla-{version}.dist-info"
 
@@ -92,10 +94,5 @@ if __name__ == "__main__":
     parser.add_argument("version")
     parser.add_argument("out", type=Path, help="the folder for the wheel")
     parser.add_argument("level", type=int, help="the level of compression, from 1 to 9")
-    kind = parser.add_mutually_exclusive_group(required=True)
-    kind.add_argument("--portable", metavar="ARCHITECTURE", help="the binary needs only the oldest supported glibc")
-    kind.add_argument("--local", action="store_true", help="the binary may need the libraries of this system")
-    arguments = parser.parse_args()
-
-    platform_tag = local_tag() if arguments.local else portable_tag(arguments.portable)
-    print(pack(arguments.staged, arguments.version, arguments.out, arguments.level, platform_tag))
+    parser.add_argument("triple", help="the target of the binary, such as x86_64-unknown-linux-gnu")
+    print(pack(**vars(parser.parse_args())))

@@ -46,10 +46,7 @@ def main() -> None:
     if arguments.oldest_glibc:
         print(glibc)
     elif needs := obstacles(arguments.binary):
-        sys.exit(
-            f"error: {arguments.binary} needs {', '.join(needs)}, but a package may need only glibc {glibc}: "
-            "unset OTTLA to build such a binary, or pass --local for packages that suit only systems like this one"
-        )
+        sys.exit(f"error: {arguments.binary} needs {', '.join(needs)}, but a package may need only glibc {glibc}")
 
 
 if __name__ == "__main__":

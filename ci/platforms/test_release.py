@@ -13,7 +13,7 @@ VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package
 
 def test_one_command_makes_five_files_with_checksums_and_notices(image_store, tmp_path):
     out = tmp_path / "new packages"
-    run("unshare", "--mount", ROOT / "deploy/release", "--local", out)
+    run("unshare", "--mount", ROOT / "deploy/release", out)
     assert run("env", f"--chdir={out}", "sha256sum", "--check", "SHA256SUMS").count(": OK") == 5
     assert len(list(out.iterdir())) == 6
 

@@ -17,8 +17,7 @@ PRINT_GREETING = 'echo hello | "$0" produce greetings && "$0" consume greetings 
 @pytest.fixture(scope="module")
 def dist(tmp_path_factory):
     folder = tmp_path_factory.mktemp("dist")
-    # The binary under test is built with this system's libraries. ci/platforms/test_old_glibc.py has the portable one.
-    subprocess.run([ROOT / "deploy/dist", "--debug", "--local", folder], check=True)
+    subprocess.run([ROOT / "deploy/dist", "--debug", folder], check=True)
     return folder
 
 
@@ -50,18 +49,22 @@ def pretend_ottla(folder, code, *options):
         ("", ["-Wl,--no-as-needed", "-lgssapi_krb5"], "libgssapi_krb5.so.2"),
     ],
 )
-def test_a_binary_that_an_old_system_cannot_start_is_not_packaged(tmp_path, code, options, obstacle):
-    environment = os.environ | {"OTTLA": str(pretend_ottla(tmp_path, code, *options))}
-    command = [ROOT / "deploy/dist", tmp_path / "out"]
-    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+def test_a_binary_that_an_old_system_cannot_start_fails_the_check_and_gets_no_portable_tag(
+    tmp_path, code, options, obstacle
+):
+    binary = pretend_ottla(tmp_path, code, *options)
+    command = [sys.executable, ROOT / "deploy/portability.py", binary]
+    checked = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert checked.returncode == 1 and obstacle in checked.stderr, checked.stderr
 
-    assert done.returncode == 1 and obstacle in done.stderr, done.stderr
-    assert list((tmp_path / "out").iterdir()) == []
+    command = [ROOT / "deploy/dist", "--debug", tmp_path / "out"]
+    packed = subprocess.run(command, env=os.environ | {"OTTLA": str(binary)}, capture_output=True, text=True, check=True)
+    assert packed.stderr.count("warning: the binary needs") == 1 and obstacle in packed.stderr, packed.stderr
+    assert list((tmp_path / "out").glob("ottla-*-py3-none-linux_*.whl"))
 
 
 def test_the_wheel_gives_pytest_a_node_and_a_cluster(dist, tmp_path):
     [wheel] = dist.glob("*.whl")
-    assert "manylinux" not in wheel.name
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "venv"], check=True)
     python = tmp_path / "venv/bin/python"
     subprocess.run([sys.executable, "-m", "pip", "--python", python, "install", "-q", "--no-index", wheel], check=True)
