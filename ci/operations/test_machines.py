@@ -1,5 +1,6 @@
 """A node on a machine that differs: a sandbox that refuses calls, a network file system, many cores."""
 
+import socket
 import struct
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -8,7 +9,7 @@ import brokers
 import pytest
 import zstandard
 from batches import batch, record
-from clusters import ask, wait_until
+from clusters import Cluster, ask, wait_until
 from commands import ottla
 
 OPTIONAL_CALLS = "preadv2,pwritev,mincore,fallocate,fadvise64,sync_file_range,msync,syncfs,sendfile,flock,statfs"
@@ -82,8 +83,7 @@ def test_a_lower_index_interval_makes_no_index_wrong(node):
     create(node.start(), segment_ms=1000)
     for _ in range(8):
         assert write(node, batch([b"x" * 300]))
-    time.sleep(1.5)
-    assert write(node, batch([b"in the next segment"]))
+    assert write(node, batch([b"in the next segment"], timestamp=int(time.time() * 1000)))
 
     ottla(node, "config", "set", "--topic", "t", "index.interval.bytes=1")
     indexes = sorted((node.data / "t-0").glob("*.index"))[:-1]
@@ -107,3 +107,49 @@ def test_large_windows_take_turns_however_many_cores_there_are(node):
     with ThreadPoolExecutor(12) as pool:
         assert all(pool.map(lambda _: write(node, records), range(12)))
     assert node.memory_mib("VmHWM") < 400
+
+
+def served_connections(node, source):
+    """How many of 30 connections from the address `source` are served, if they have the client id of a broker."""
+    api_versions = struct.pack(">hhih", 18, 0, 1, 6) + b"node-7"
+    connections = []
+    try:
+        while len(connections) < 30:
+            connection = socket.create_connection((node.host, node.port), 30, (source, 0))
+            connections.append(connection)
+            connection.sendall(struct.pack(">i", len(api_versions)) + api_versions)
+            if not connection.recv(1):
+                return len(connections) - 1
+        return len(connections)
+    except ConnectionError:
+        return len(connections) - 1
+    finally:
+        for connection in connections:
+            connection.close()
+
+
+class OneController(Cluster):
+    """Before the ACLs are loaded, only a super user could vote."""
+
+    def controllers(self):
+        return {1: super().controllers()[1]}
+
+    def options_of(self, node, home):
+        broker = {"process.roles": "broker", "listeners": f"PLAINTEXT://127.0.0.1:{self.ports[node]}"}
+        return super().options_of(node, home) | (broker if node != 1 else {})
+
+
+def test_only_a_broker_passes_the_limit_of_an_address(request, tmp_path):
+    options = {
+        "max.connections.per.ip": 10,
+        "max.connections.per.ip.overrides": "127.0.0.1:1000",
+        "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "allow.everyone.if.no.acl.found": "true",
+    }
+    cluster = OneController(tmp_path, ["ottla"] * 2, options=options)
+    request.addfinalizer(cluster.discard)
+    node = cluster.start().nodes[1]
+    wait_until(lambda: served_connections(node, "127.0.0.8") == 30)
+
+    ottla(node, "acl", "allow", "--user", "*", "--operation", "all", "--cluster", "--host", "127.0.0.1")
+    wait_until(lambda: served_connections(node, "127.0.0.9") == 10)

@@ -17,7 +17,7 @@ use self::memory::RequestMemory;
 use self::pending::{Pending, PendingPeers};
 use self::security::SecurityError;
 use self::shutdown::Shutdown;
-use crate::api::ListenerInfo;
+use crate::api::{ClientInfo, ListenerInfo};
 use crate::broker::Broker;
 use crate::config::listener::{BindAddress, Endpoint, ListenerRole, Listeners};
 use crate::env::Env;
@@ -25,6 +25,7 @@ use crate::env::clock::Clock;
 use crate::env::erased::DynEnv;
 use crate::env::erased::net::{DynConn, DynListener};
 use crate::env::net::{Conn, Listener, Net};
+use crate::security::acl::Operation;
 use crate::security::budget::{Budget, LARGE_LOGIN_FRAMES};
 use crate::types::address::format_address;
 use crate::types::bound::Bound;
@@ -394,6 +395,22 @@ fn admit(
     }
 }
 
+/// Lets a connection that calls itself a broker's pass `full`, a limit of clients. Anybody can send
+/// such a client id, so its user must also have the right of a broker.
+fn admit_broker(
+    shared: &Shared,
+    client: &ClientInfo,
+    place: &mut ConnectionSlot,
+    full: TooManyConnections,
+) -> Result<(), TooManyConnections> {
+    let access = shared.broker.access(client.principal(), client.peer.ip(), "");
+    if !access.allows_cluster(Operation::ClusterAction) {
+        return Err(full);
+    }
+
+    place.on_identified(&shared.broker.settings().config)
+}
+
 fn log_refusal(
     shared: &Shared,
     listener: &ListenerInfo,
@@ -425,8 +442,10 @@ async fn serve(
     });
     let (closed, client) = match established.await {
         Ok(Some(mut established)) => {
-            if full.is_some() {
-                place.on_identified();
+            if let Some(full) = full
+                && let Err(full) = admit_broker(&shared, &established.client, &mut place, full)
+            {
+                return log_refusal(&shared, &listener, peer, &full);
             }
             let client = established.client.clone();
             let mut entry =

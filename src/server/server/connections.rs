@@ -82,7 +82,6 @@ impl Connections {
         config: &BrokerConfig,
         conns_max: usize,
     ) -> Result<ConnectionSlot, TooManyConnections> {
-        let per_ip_max = per_ip_max(ip, origin, config);
         let mut open = self.shared.open();
         let source = (ip, origin);
         let is_unidentified = origin == Origin::Unidentified;
@@ -95,9 +94,7 @@ impl Connections {
         if open.total >= conns_max {
             return Err(TooManyConnections::Descriptors(open.total));
         }
-        if open.per_ip.get(&source).copied().unwrap_or(0) >= per_ip_max {
-            return Err(TooManyConnections::PerIp(per_ip_max));
-        }
+        open.check_address(source, config)?;
 
         open.add(source);
         Ok(ConnectionSlot { connections: self.clone(), source })
@@ -136,6 +133,18 @@ fn per_ip_max(ip: IpAddr, origin: Origin, config: &BrokerConfig) -> usize {
 }
 
 impl Counts {
+    fn check_address(
+        &self,
+        source: (IpAddr, Origin),
+        config: &BrokerConfig,
+    ) -> Result<(), TooManyConnections> {
+        let per_ip_max = per_ip_max(source.0, source.1, config);
+        if self.per_ip.get(&source).copied().unwrap_or(0) >= per_ip_max {
+            return Err(TooManyConnections::PerIp(per_ip_max));
+        }
+        Ok(())
+    }
+
     fn add(&mut self, source: (IpAddr, Origin)) {
         *self.per_ip.entry(source).or_default() += 1;
         self.total += 1;
@@ -161,12 +170,16 @@ impl Shared {
 }
 
 impl ConnectionSlot {
-    /// The connection has turned out to come from a node.
-    pub fn on_identified(&mut self) {
+    /// Counts the connection as one of a broker, which it has turned out to be.
+    pub fn on_identified(&mut self, config: &BrokerConfig) -> Result<(), TooManyConnections> {
+        let source = (self.source.0, Origin::Broker);
         let mut open = self.connections.shared.open();
+        open.check_address(source, config)?;
+
         open.remove(self.source);
-        self.source.1 = Origin::Broker;
-        open.add(self.source);
+        open.add(source);
+        self.source = source;
+        Ok(())
     }
 }
 
@@ -269,7 +282,7 @@ mod tests {
             open.push(connections.acquire(ip, Broker, &config(), 999).unwrap());
 
             let mut beside_clients = connections.acquire(ip, Unidentified, &config(), 999).unwrap();
-            beside_clients.on_identified();
+            beside_clients.on_identified(&config()).unwrap();
             open.push(beside_clients);
         }
 
@@ -278,12 +291,24 @@ mod tests {
     }
 
     #[test]
+    fn an_override_holds_for_a_broker_beside_clients() {
+        let (connections, listed) = (Connections::default(), IpAddr::from([10, 0, 0, 9]));
+        let identified = |_| {
+            let mut slot = connections.acquire(listed, Unidentified, &config(), 999).unwrap();
+            slot.on_identified(&config()).ok().map(|()| slot)
+        };
+
+        let open = Vec::from_iter((0..100).filter_map(identified));
+        assert_eq!((open.len(), connections.count()), (3, 3));
+    }
+
+    #[test]
     fn unidentified_connections_are_bounded() {
         let (connections, config) = (Connections::default(), BrokerConfig::default());
         let acquire = || connections.acquire([10, 0, 0, 1].into(), Unidentified, &config, 999).ok();
         let mut open: Vec<_> = std::iter::from_fn(acquire).collect();
         assert_eq!(open.len(), UNIDENTIFIED_MAX);
-        open[0].on_identified();
+        open[0].on_identified(&config).unwrap();
         open.pop();
         assert_eq!(std::iter::from_fn(acquire).collect::<Vec<_>>().len(), 2);
     }
