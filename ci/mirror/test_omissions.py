@@ -155,6 +155,37 @@ def test_schemas_that_came_after_the_import_hold_the_promotion_up_and_numbers_do
     assert "warning" not in mirror.ask("promote", "*").stderr
 
 
+def test_bytes_that_only_look_like_missing_schemas_hold_no_promotion_up(keep, tmp_path, new_mirror):
+    options = sources.OPTIONS | schema_registry.LISTENER
+    source, copy = (keep(brokers.Ottla(tmp_path / name, options)).start() for name in ("source", "copy"))
+    registry = schema_registry.Registry(source)
+
+    def register(subject, field):
+        schema = json.dumps({"type": "record", "name": "R", "fields": [{"name": field, "type": "int", "default": 0}]})
+        return b"\0" + registry.call("POST", f"/subjects/{subject}/versions", {"schema": schema})[1]["id"].to_bytes(4) + b"\2"
+
+    for topic in ("windowed", "unframed", "pruned"):
+        topics.create(source, topic)
+    topics.write(source, "pruned", [register("pruned-value", "old"), register("pruned-value", "new")])
+    for query in ("", "?permanent=true"):
+        assert registry.call("DELETE", f"/subjects/pruned-value/versions/1{query}")[0] == 200
+    register("unframed-value", "plain")
+    topics.write(source, "unframed", [b"\0\x0atext!", b"\2\x0atext!"])
+
+    sender = topics.producer(source)
+    sender.produce("windowed", b"1", key=(90_000_000).to_bytes(8) + (1_700_000_000_000).to_bytes(8))
+    sender.produce("windowed", b"2", key=(4 << 24).to_bytes(8) + (1_700_000_000_000).to_bytes(8))
+    assert sender.flush(SECONDS_MAX) == 0
+
+    ottla(copy, "schema", "import", "--from", registry.url)
+    mirror = new_mirror(source.address, copy.address).start("*")
+    mirror.wait_until("the copies", lambda: len(mirror.rows("status", code=None)) == 3)
+    mirror.wait_for_round("*")
+
+    printed = mirror.ask("promote", "*").stderr
+    assert LOSS not in printed and "values of pruned name schemas" in printed
+
+
 def test_missing_acls_are_named_and_so_is_a_missing_right_to_compare_them(source, copy, mirror, new_mirror):
     topic = topics.create(source, topics.unique("guarded"))
     source.add_user(topic, "secret")

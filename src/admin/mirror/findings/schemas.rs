@@ -103,6 +103,12 @@ impl PartUse {
     fn looks_like_schemas(&self) -> bool {
         self.has_header || self.has_other_size && !self.has_plain && !self.has_more_ids
     }
+
+    /// An import that has brought a later id would have brought these, so the source has deleted them.
+    fn are_older_than_known(&self, missing: &[SchemaKey]) -> bool {
+        let newest_known = self.ids.iter().rfind(|key| !missing.contains(key));
+        missing.iter().all(|key| matches!(key, SchemaKey::Id(_)) && Some(key) < newest_known)
+    }
 }
 
 impl Registered {
@@ -149,6 +155,7 @@ async fn check_part(
     part: Part,
     used: &PartUse,
 ) -> Result<Option<Finding>, Failed> {
+    let is_value = part == Part::Value;
     let part = part.name();
     let has_subject = registered.subjects.contains(&format!("{topic}-{part}"));
     if !has_subject && !used.looks_like_schemas() {
@@ -167,10 +174,13 @@ async fn check_part(
         return Ok(used.has_more_ids.then(|| Finding::unchecked(why)));
     }
 
-    let is_certain = has_subject
-        || is_in_use && used.has_header
-        || missing.len() < used.ids.len()
-        || missing.iter().any(|key| registered.may_precede(key));
+    // A composite key often begins with a small number, so keys count only with a subject.
+    let is_near =
+        missing.len() < used.ids.len() || missing.iter().any(|key| registered.may_precede(key));
+    let is_served_here = has_subject || is_value && is_near;
+
+    let is_certain = is_in_use && used.has_header
+        || is_served_here && !used.has_plain && !used.are_older_than_known(&missing);
     let text = format!(
         "{part}s of {topic} name schemas that this cluster's registry lacks: {}. Run `ottla schema \
          import`, unless the clients keep their registry",
