@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use super::{Finding, Moment, Survey};
+use crate::client::fetch::EARLIEST;
 use crate::client::group::share_offsets::{ShareOffsets, describe_request, read_offsets};
+use crate::client::offsets::Isolation;
 use crate::groups::Listed;
 use crate::mirror::groups::{self, Group, GroupReader, Groups};
 use crate::mirror::rounds::Ends;
 use crate::mirror::trouble::{Failed, Step};
-use crate::mirror::{Clusters, Patterns};
+use crate::mirror::{Clusters, Patterns, requests};
 use crate::offsets::Offsets;
 use crate::protocol::wire::Text;
 use crate::words::examples;
@@ -39,6 +41,8 @@ pub(super) async fn compare(
     let here = reader.read(&all).await?;
     let there =
         GroupReader { admin: source, step: Step::ReadSourceGroups, ..reader }.read(&all).await?;
+    let starts =
+        if there.queues.is_empty() { Offsets::new() } else { read_starts(survey).await };
     let ends = Ends::read(source, &survey.layout).await.offsets;
 
     let mut by_standing = BTreeMap::<Standing, Vec<&str>>::new();
@@ -63,7 +67,7 @@ pub(super) async fn compare(
     }
 
     for queue in &there.queues {
-        match compare_queue(survey.clusters, queue, &here, &ends).await {
+        match compare_queue(survey.clusters, queue, &here, &starts, &ends).await {
             Ok(Some(finding)) if !copied.selects(&queue.name) => {
                 findings.push(Finding::differs(finding.text))
             }
@@ -128,11 +132,23 @@ impl Standing {
     }
 }
 
+/// Of the source's logs.
+async fn read_starts(survey: &Survey<'_>) -> Offsets {
+    let places = survey.layout.source_places();
+    let all = Isolation::ReadUncommitted;
+    let starts =
+        requests::offsets(&survey.clusters.source, Step::ReadSource, &places, EARLIEST, all).await;
+
+    let known = places.iter().zip(starts).filter_map(|(place, start)| Some((place, start.ok()?)));
+    known.map(|(place, start)| (place.id(), start)).collect()
+}
+
 /// No round copies the state of a share group.
 async fn compare_queue(
     clusters: &Clusters,
     queue: &Listed,
     here: &Groups,
+    starts: &Offsets,
     ends: &Offsets,
 ) -> Result<Option<Finding>, Failed> {
     let name = &queue.name;
@@ -143,14 +159,21 @@ async fn compare_queue(
     };
 
     let mut has_waiting_jobs = false;
+    let mut is_further_here = false;
     let mut seeks = Vec::new();
     for (id @ (topic, index), progress) in &original {
-        let end = ends.get(&(topic.to_string(), *index));
-        let Some((start, end)) = progress.start_offset.zip(end) else { continue };
+        let partition = (topic.to_string(), *index);
+        let Some((start, end)) = progress.start_offset.zip(ends.get(&partition)) else { continue };
 
-        let own_start = own.get(id).and_then(|own| own.start_offset);
+        // The jobs that the source has deleted wait no more.
+        let log_start = starts.get(&partition).copied().unwrap_or(0);
+        let start = start.max(log_start);
+        let own_start = own.get(id).and_then(|own| own.start_offset).map(|own| own.max(log_start));
         let is_waiting = start < *end && progress.lag != Some(0);
-        if own_start != Some(start) && (is_waiting || own_start.is_none()) {
+
+        // Workers may have moved here already, and a seek would give them their jobs again.
+        is_further_here |= is_waiting && own_start > Some(start);
+        if own_start.is_none_or(|own| is_waiting && own < start) {
             has_waiting_jobs |= is_waiting;
             seeks
                 .push(format!("`ottla group seek {name} --share -t {topic}:{index} --to {start}`"));
@@ -167,7 +190,12 @@ async fn compare_queue(
             "the share group {name} is not copied. By default it skips the jobs that come before \
              its first worker here, so run {seeks}"
         ))),
-        (false, true) => None,
+        (false, true) => is_further_here.then(|| {
+            Finding::differs(format!(
+                "the share group {name} is further here than at the source, where jobs still wait. \
+                 Unless its workers have done them here, set it back with `ottla group seek --share`"
+            ))
+        }),
     })
 }
 
