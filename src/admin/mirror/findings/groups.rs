@@ -41,8 +41,7 @@ pub(super) async fn compare(
     let here = reader.read(&all).await?;
     let there =
         GroupReader { admin: source, step: Step::ReadSourceGroups, ..reader }.read(&all).await?;
-    let starts =
-        if there.queues.is_empty() { Offsets::new() } else { read_starts(survey).await };
+    let starts = if there.queues.is_empty() { Offsets::new() } else { read_starts(survey).await };
     let ends = Ends::read(source, &survey.layout).await.offsets;
 
     let mut by_standing = BTreeMap::<Standing, Vec<&str>>::new();
@@ -91,8 +90,8 @@ impl Standing {
         let mut is_behind = false;
         let mut is_ahead = false;
         for (id, commit) in &original.commits {
-            // No round copies an offset behind the end.
-            if ends.get(id).is_some_and(|end| commit.offset <= *end) {
+            // No round copies an offset behind the end, and an empty partition has no work to repeat.
+            if ends.get(id).is_some_and(|end| commit.offset <= *end && *end > 0) {
                 let offset = own.commits.get(id).map(|own| own.offset);
                 has_offsets |= offset.is_some();
                 is_behind |= offset < Some(commit.offset);
@@ -243,5 +242,9 @@ mod tests {
                 Standing::of(&original, &group(here, has_members), &ends, is_copied, moment);
             assert_eq!(standing, expected, "{there} {here:?} {has_members} {is_copied}");
         }
+
+        let empty = Offsets::from([(id.clone(), 0)]);
+        let (original, member) = (group(Some(0), false), group(None, true));
+        assert_eq!(Standing::of(&original, &member, &empty, true, AfterLastRound), None);
     }
 }
