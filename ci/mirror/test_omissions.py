@@ -28,7 +28,7 @@ def test_a_copy_that_deletes_before_its_source_and_a_namesake_are_named(source, 
 
     for printed in (mirror.ask("status", f"{prefix}-*"), mirror.ask("promote", f"{prefix}-*", code=2)):
         assert deleted in printed.stderr
-        assert f"are no mirrors of the source: {namesake}" in printed.stderr
+        assert f"are no mirrors of the source: {namesake}. If you have promoted them earlier" in printed.stderr
 
 
 def test_records_that_the_source_is_about_to_delete_are_not_missed(keep, tmp_path, copy, new_mirror):

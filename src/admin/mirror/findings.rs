@@ -240,7 +240,8 @@ fn of_rounds<'a>(topics: impl Iterator<Item = &'a str>, own: &Commits) -> Vec<Fi
     if !times_ms.is_empty() {
         findings.push(Finding::loses(format!(
             "rounds have gone on without {}. A program that writes there, and reads other topics, \
-             would skip work. Set its group back with `ottla group seek`",
+             would skip work. Unless the source has deleted the topic, set that program's group back \
+             with `ottla group seek`",
             examples(times_ms.into_iter().map(|(topic, _)| topic.to_owned()))
         )));
     }

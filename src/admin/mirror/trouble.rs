@@ -32,7 +32,7 @@ pub enum Stop {
     #[error("the source has no such topic, or its user lacks Read on it. {WAYS_OUT}")]
     NoTopic,
     #[error(
-        "the source has no such topic any more. Keep the copy with `ottla mirror failover`, or delete it"
+        "the source has no such topic any more. `promote` and `failover` keep the copy as it is"
     )]
     Deleted,
     #[error(

@@ -22,7 +22,8 @@ pub(super) fn of_topics(Survey { layout, own, .. }: &Survey<'_>) -> Vec<Finding>
     if !namesakes.is_empty() {
         findings.push(Finding::loses(format!(
             "these topics exist in both clusters, and are no mirrors of the source: {namesakes}. \
-             Delete them here, and the mirror copies them"
+             If you have promoted them earlier, name only the other topics. Delete one here only if \
+             you need none of its records, and the mirror copies it"
         )));
     }
 
