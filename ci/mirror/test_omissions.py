@@ -203,6 +203,15 @@ def test_bytes_that_only_look_like_missing_schemas_hold_no_promotion_up(keep, tm
     assert LOSS not in printed and "values of pruned name schemas" in printed
 
 
+def test_a_promotion_names_the_options_that_it_undoes(source, copy, mirror):
+    topic = topics.create(source, topics.unique("undone"), options={"retention.ms": 3_600_000})
+    mirror.start(topic).wait_for_round(topic)
+    mirror.kill()
+
+    ottla(copy, "config", "set", "--topic", topic, "retention.ms=-1")
+    assert f"{topic} has got these options of its source: retention.ms=3600000" in mirror.ask("promote", topic).stderr
+
+
 def test_missing_acls_are_named_and_so_is_a_missing_right_to_compare_them(source, copy, mirror, new_mirror):
     topic = topics.create(source, topics.unique("guarded"))
     source.add_user(topic, "secret")

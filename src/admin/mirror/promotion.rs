@@ -204,10 +204,10 @@ impl Promotion {
         let (round, groups) = retry(&clusters.copy, last_round).await.map_err(into_refusal)?;
 
         let survey = Survey::read(clusters, &settings.topics).await?;
-        let refusals =
+        let of_options =
             retry(&clusters.copy, || follow_options(&clusters.copy, &round, &survey)).await?;
         promotion.findings = survey.findings(&settings.groups, Moment::AfterLastRound, None).await;
-        promotion.findings.extend(refusals);
+        promotion.findings.extend(of_options);
 
         promotion.groups = groups;
         promotion.deleted = round.layout.deleted().cloned().collect();
@@ -352,22 +352,31 @@ async fn last_round(
 }
 
 /// The retention of a copy begins with its promotion, so it must be that of the source by then.
-/// Returns a finding for each change that the copy refuses.
+/// Returns a finding for each change, and for each that the copy refuses.
 async fn follow_options(
     copy: &Admin,
     round: &Round,
     survey: &Survey<'_>,
 ) -> Result<Vec<Finding>, Failed> {
-    let mut refusals = Vec::new();
+    let mut findings = Vec::new();
     for (topic, changes) in Differences::read(copy, &round.layout, &survey.options).await?.changes {
-        for failed in following::apply(copy, &round.layout, &topic, changes).await.failures {
+        let applied = following::apply(copy, &round.layout, &topic, changes).await;
+        if !applied.changes.is_empty() {
+            findings.push(Finding::differs(format!(
+                "{topic} has got these options of its source: {}. Set your own values after the \
+                 promotion",
+                following::listed(&applied.changes)
+            )));
+        }
+
+        for failed in applied.failures {
             if failed.is_transient() {
                 return Err(failed);
             }
-            refusals.push(Finding::differs(failed.to_string()));
+            findings.push(Finding::differs(failed.to_string()));
         }
     }
-    Ok(refusals)
+    Ok(findings)
 }
 
 /// A broker of the source is down or retired. Earlier rounds have copied the groups that it may
