@@ -86,8 +86,8 @@ def test_a_lower_index_interval_makes_no_index_wrong(node):
     assert write(node, batch([b"in the next segment"], timestamp=int(time.time() * 1000)))
 
     ottla(node, "config", "set", "--topic", "t", "index.interval.bytes=1")
-    indexes = sorted((node.data / "t-0").glob("*.index"))[:-1]
-    wait_until(lambda: any(index.stat().st_size for index in indexes))
+    index = node.data / "t-0" / f"{0:020}.index"
+    wait_until(lambda: index.exists() and index.stat().st_size)
     node.stop()
     assert "did not match" not in node.log.read_text()
 
@@ -111,7 +111,7 @@ def test_large_windows_take_turns_however_many_cores_there_are(node):
 
 def served_connections(node, source):
     """How many of 30 connections from the address `source` are served, if they have the client id of a broker."""
-    api_versions = struct.pack(">hhih", 18, 0, 1, 6) + b"node-7"
+    api_versions = struct.pack(">hhih", 18, 0, 1, 8) + b"broker-7"
     connections = []
     try:
         while len(connections) < 30:
