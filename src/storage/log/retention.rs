@@ -27,10 +27,9 @@ pub fn expired(
         deleted = too_old(segments, config, high_watermark, now_ms);
         deleted += too_large(&segments[deleted..], config, high_watermark);
     }
-    deleted
-        + take(&segments[deleted..], high_watermark, |facts, is_open| {
-            !is_open && facts.end <= start
-        })
+
+    // The open segment goes, too, if all its records are trimmed. It may be all that fills a disk.
+    deleted + take(&segments[deleted..], high_watermark, |facts| facts.end <= start)
 }
 
 fn too_old(
@@ -41,7 +40,7 @@ fn too_old(
 ) -> usize {
     let Some(retention_ms) = config.retention_ms else { return 0 };
     let retention_ms = i64::try_from(retention_ms).unwrap_or(i64::MAX);
-    take(segments, high_watermark, |facts, _| {
+    take(segments, high_watermark, |facts| {
         now_ms.saturating_sub(facts.largest_timestamp_ms) > retention_ms
     })
 }
@@ -50,7 +49,7 @@ fn too_large(segments: &[SegmentSummary], config: &LogConfig, high_watermark: Of
     let Some(retention_bytes) = config.retention_bytes else { return 0 };
     let total: u64 = segments.iter().map(|facts| facts.bytes).sum();
     let Some(mut excess) = total.checked_sub(retention_bytes) else { return 0 };
-    take(segments, high_watermark, |facts, _| match excess.checked_sub(facts.bytes) {
+    take(segments, high_watermark, |facts| match excess.checked_sub(facts.bytes) {
         None => false,
         Some(rest) => {
             excess = rest;
@@ -63,13 +62,13 @@ fn too_large(segments: &[SegmentSummary], config: &LogConfig, high_watermark: Of
 fn take(
     segments: &[SegmentSummary],
     high_watermark: Offset,
-    mut goes: impl FnMut(&SegmentSummary, bool) -> bool,
+    mut goes: impl FnMut(&SegmentSummary) -> bool,
 ) -> usize {
     let last = segments.len().saturating_sub(1);
     let taken = segments.iter().enumerate().take_while(|(at, facts)| {
         let is_open = *at == last;
         let empty = is_open && facts.bytes == 0;
-        !empty && facts.end <= high_watermark && goes(facts, is_open)
+        !empty && facts.end <= high_watermark && goes(facts)
     });
     taken.count()
 }
@@ -126,7 +125,8 @@ mod tests {
         keeps.cleanup_delete = false;
         keeps.cleanup_compact = true;
         assert_eq!(expired(&segments(5), &keeps, Offset(25), HIGH, 1 << 40), 2);
-        assert_eq!(expired(&segments(5), &keeps, Offset(50), HIGH, 1 << 40), 4, "not the open one");
+        assert_eq!(expired(&segments(5), &keeps, Offset(49), HIGH, 1 << 40), 4);
+        assert_eq!(expired(&segments(5), &keeps, Offset(50), HIGH, 1 << 40), 5, "the open one too");
     }
 
     #[test]
