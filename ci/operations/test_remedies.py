@@ -356,23 +356,31 @@ def produce(node, topic, batch, **fields):
     ask(node, "Produce", 9, {"acks": -1, "timeout_ms": 60_000, "topic_data": data, **fields})
 
 
-@pytest.mark.parametrize("verb", ["config set", "topic delete"])
-def test_a_full_disk_gets_room(node, verb):
-    """The disk is a tmpfs that only the node sees. The node has the default intervals."""
-    node.settings.clear()
+def on_small_disk(node, size):
+    """The disk is a tmpfs that only the node sees."""
     node.data.mkdir()
-    mount = 'mount -t tmpfs -o size=8m tmpfs "$0" && exec "$@"'
+    mount = f'mount -t tmpfs -o size={size} tmpfs "$0" && exec "$@"'
     node.launcher = ("unshare", "--map-root-user", "--mount", "sh", "-c", mount, str(node.data))
-    ottla(node.start(), "topic", "create", "large")
-    large = batches.batch([b"x" * 200_000])
-    for _ in range(45):
-        produce(node, "large", large)
 
-    trouble = reported(node, "disk_full")
+
+@pytest.mark.parametrize("verb", ["config set", "topic trim", "topic delete"])
+@pytest.mark.parametrize("size", [1, 3])
+def test_a_full_disk_gets_room(keep, tmp_path, size, verb):
+    """The nodes have the default options, so the records are in one open segment. The last batch finds some space left."""
+    cluster = keep(Cluster(tmp_path, ["ottla"] * size))
+    for node in cluster.nodes.values():
+        on_small_disk(node, "16m")
+    ottla(cluster.start(), "topic", "create", "large", "-p", 1, "-r", size)
+    records = ("x" * 700_000 + "\n") * 30
+    ottla(cluster, "produce", "large", "--timeout", "5s", stdin=records, code=None)
+
+    trouble = reported(cluster, "disk_full")
     assert "large" in trouble.run("topic sizes").stdout
-    trouble.run(verb, "--yes", topic="large", size=0)
-    passes(node)
-    ottla(node, "produce", "large", stdin="x" * 500_000)
+    trouble.run(verb, "--yes", topic="large", duration="1s")
+    # The next regular check of the retention and the delay of deleted files would take longer.
+    wait_until(lambda: all(disk["state"] != "full" for disk in rows(cluster, "cluster", "disks", code=None)), 50)
+    passes(cluster)
+    ottla(cluster, "produce", "large", stdin="x" * 700_000)
 
 
 def test_the_only_replica_is_put_back_or_given_up(node):

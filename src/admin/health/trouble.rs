@@ -174,9 +174,10 @@ impl Kind {
             }
             Kind::DiskOffline => "Repair or replace the disk, and restart the broker.",
             Kind::DiskFull => {
-                "Enlarge the disk, or free space: `ottla topic sizes` shows what takes it, and \
-                 `ottla config set --topic TOPIC retention.bytes=SIZE` or `ottla topic delete TOPIC` \
-                 deletes records."
+                "Enlarge the disk, or delete records. `ottla topic sizes` shows what takes the space. \
+                 `ottla config set --topic TOPIC retention.ms=DURATION` frees each segment whose \
+                 records are all older than that, and `ottla topic trim TOPIC --before end` frees \
+                 all. A compacted topic needs `ottla topic delete TOPIC`."
             }
             Kind::DiskSlow => {
                 "Check the disk and the load of its machine. `ottla cluster drain NODE` moves the \

@@ -36,6 +36,7 @@ use self::gathering::{Gathering, Wait};
 use self::in_place::InPlaceQueue;
 use self::small_flushes::SmallFlushes;
 use crate::directory::condition::{DiskCondition, RunningCall};
+use crate::directory::health::SLOW;
 use crate::directory::journal::file::JournalFile;
 use crate::directory::journal::live_logs::LiveLogs;
 use crate::directory::reserve::DiskReserve;
@@ -396,6 +397,16 @@ impl Flusher {
 
     pub fn condition(&self) -> &DiskCondition {
         &self.shared.condition
+    }
+
+    /// Whether records find no space, or are about to. It asks the file system, unless that may hang.
+    pub(crate) fn is_full(&self) -> bool {
+        let reserve = self.reserve();
+        let may_hang = self.waiting_for() >= SLOW;
+
+        self.condition().is_full()
+            || !reserve.is_intact()
+            || !(may_hang || reserve.has_free_space())
     }
 
     /// How long the oldest sync or append has taken so far.

@@ -88,7 +88,7 @@ impl Partition {
 
     /// How long deleted files remain for readers. On a full disk they are removed at once.
     pub fn file_delete_delay(&self) -> Duration {
-        if !self.flusher.reserve().has_free_space() {
+        if self.flusher.is_full() {
             return Duration::ZERO;
         }
         Duration::from_millis(self.lock().config.file_delete_delay_ms.max(0) as u64)

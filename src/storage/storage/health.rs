@@ -30,11 +30,7 @@ impl Storage {
 
     /// Whether records find no space in `directory`, or are about to. It may ask the file system.
     pub fn is_full(&self, directory: &LogDirectory) -> bool {
-        let reserve = directory.flusher.reserve();
-        let may_hang = directory.flusher.waiting_for() >= SLOW;
-        directory.condition().is_full()
-            || !reserve.is_intact()
-            || !(may_hang || reserve.has_free_space())
+        directory.flusher.is_full()
     }
 
     /// A write to a disk that hangs may hold the lock of its partition.

@@ -156,10 +156,10 @@ impl Storage {
     }
 
     async fn delete_old_segments_periodically(self: Arc<Self>, directory: Arc<LogDirectory>) {
-        let clock = self.env.clock().clone();
         let every = self.settings().config.log_retention_check_interval_ms;
         let every = Duration::from_millis(every.max(1) as u64);
-        clock.sleep(self.env.duration(Bound::FirstRetentionDelay).min(every)).await;
+        let first = self.env.duration(Bound::FirstRetentionDelay).min(every);
+        self.wait_for_retention(&directory, first).await;
         loop {
             let working = directory.work.read().await;
             for partition in self.partitions.in_directory(&directory) {
@@ -181,7 +181,7 @@ impl Storage {
         let pause = self.env.duration(Bound::FullDiskRetentionInterval);
         while clock.now() < due {
             clock.sleep_until(due.min(clock.now().after(pause))).await;
-            if directory.condition().is_full() || !directory.flusher.reserve().is_intact() {
+            if directory.flusher.is_full() {
                 return;
             }
         }
