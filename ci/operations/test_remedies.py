@@ -172,6 +172,32 @@ def test_nodes_that_are_down_are_started(new_cluster):
     assert records(cluster, "orders") == ["old"]
 
 
+def test_a_dead_machine_of_three_gets_a_successor(keep, tmp_path):
+    """As in docs/production.md: static voters, three replicas and the default options. No broker is spare."""
+    cluster = keep(Cluster(tmp_path, ["ottla"] * 3)).start()
+    create(cluster, "orders", [3, 1, 2])
+    cluster.nodes[3].kill()
+    shutil.rmtree(cluster.nodes[3].data)
+
+    for kind in ("broker_down", "voter_down"):
+        reported(cluster, kind).says("start a successor with its id, its address and an empty disk")
+    behind = reported(cluster, "under_replicated")
+    wait_until(lambda: "orders" in behind.run("topic describe", code=None).stdout)
+    assert "`ottla cluster" not in ottla(cluster, "cluster", "health", code=10).stdout
+
+    passes(cluster.start())
+    assert records(cluster, "orders") == ["old"]
+
+
+def test_a_single_node_is_told_how_to_pass_can_stop(node):
+    ottla(node.start(), "produce", "orders", stdin="old\n")
+    for kind in ("quorum", "unreplicated"):
+        trouble = reported(node, kind, ("can-stop", 1))
+        trouble.says("--ignore-unreplicated")
+        assert "`ottla" not in trouble.remedy
+    passes(node, ("can-stop", 1, "--ignore-unreplicated"))
+
+
 def test_a_voter_on_a_new_disk_gets_a_new_vote(new_cluster):
     cluster = new_cluster(dynamic=True).start()
     passes(cluster)

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use self::remedies::Means;
 use self::trouble::{Kind, REPORT_KEY, Report, Trouble};
 use super::cluster::{self, Partition, PartitionId};
 use super::quorum::NO_LEADER;
@@ -15,6 +16,7 @@ use crate::protocol::messages::describe_configs_response::DescribeConfigsRespons
 use crate::protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
 use crate::types::cold::{ColdCollect, ColdSort};
 
+mod remedies;
 pub mod stop;
 pub mod trouble;
 
@@ -122,7 +124,13 @@ impl Health {
         }
 
         health.troubles.cold_sort_by_key(|trouble| trouble.kind);
+        health.complete_remedies();
         Ok(health)
+    }
+
+    fn complete_remedies(&mut self) {
+        let means = Means::of(&self.survey, &self.partitions, &self.troubles);
+        self.troubles.iter_mut().for_each(|trouble| means.complete(trouble));
     }
 
     /// With the one trouble that makes all other answers doubtful.

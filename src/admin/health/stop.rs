@@ -29,6 +29,12 @@ pub struct Stop {
 impl Stop {
     /// The troubles are those that the stop would cause.
     pub async fn check(self, admin: &Admin, survey: Survey) -> Result<Health, Error> {
+        let mut health = self.examine(admin, survey).await?;
+        health.complete_remedies();
+        Ok(health)
+    }
+
+    async fn examine(self, admin: &Admin, survey: Survey) -> Result<Health, Error> {
         let current = current_broker(admin, &survey).await;
         let source = current.map_or_else(|| admin.clone(), |broker| admin.at(broker));
 

@@ -139,8 +139,8 @@ impl Kind {
         )
     }
 
-    #[expect(clippy::too_many_lines, reason = "a table with a row for each kind")]
-    fn remedy(self) -> &'static str {
+    /// What works in every cluster. `remedies` adds the steps that need more nodes.
+    pub(super) fn remedy(self) -> &'static str {
         match self {
             Kind::Quorum => {
                 "Start the controllers that are down, or repair the network between them."
@@ -151,26 +151,20 @@ impl Kind {
                  advertised.listeners. Restart the changed nodes one at a time."
             }
             Kind::BrokerDown => {
-                "Start the broker. If it will not return, run `ottla cluster decommission NODE`."
+                "Start the broker, or start a successor with its id, its address and an empty disk."
             }
             Kind::VoterDown => {
-                "Start the controller. If it will not return, or has a new disk, run `ottla \
-                 cluster voters remove NODE`, and for its successor `ottla cluster voters add \
-                 NODE`. A static voter needs only a successor with its id and address."
+                "Start the controller, or start a successor with its id, its address and an empty \
+                 disk."
             }
             Kind::Offline => {
                 "Start a broker with a replica: `ottla topic describe --unavailable` names them. \
                  If their disks are lost, `ottla cluster elect --unclean` gives up the missing \
-                 records. For a broker that will not return, first start a successor with its id. \
-                 If the other brokers are enough for all replicas, `ottla cluster unregister NODE` \
-                 and `ottla cluster drain NODE --no-wait` will do instead."
+                 records. For a broker that will not return, first start a successor with its id."
             }
-            Kind::UnderMinIsr => {
-                "Wait for the other replicas, or add one with `ottla cluster reassign TOPIC \
-                 --replication-factor N`."
-            }
+            Kind::UnderMinIsr => "Wait for the other replicas, or stop fewer nodes at a time.",
             Kind::Unreplicated => {
-                "Add replicas with `ottla cluster reassign TOPIC --replication-factor N`."
+                "Accept that these partitions are offline during the stop with --ignore-unreplicated."
             }
             Kind::DiskOffline => "Repair or replace the disk, and restart the broker.",
             Kind::DiskFull => {
@@ -179,10 +173,7 @@ impl Kind {
                  records are all older than that, and `ottla topic trim TOPIC --before end` frees \
                  all. A compacted topic needs `ottla topic delete TOPIC`."
             }
-            Kind::DiskSlow => {
-                "Check the disk and the load of its machine. `ottla cluster drain NODE` moves the \
-                 replicas away."
-            }
+            Kind::DiskSlow => "Check the disk and the load of its machine.",
             Kind::ReplicaDamaged => {
                 "Keep the other replicas up, so that it is copied again. If there is none, stop \
                  the broker, and put back the files that `ottla log verify DIR` names. Without such \
@@ -192,8 +183,7 @@ impl Kind {
             }
             Kind::UnderReplicated => {
                 "Wait while replicas catch up. `ottla topic describe --under-replicated` shows \
-                 which are behind. If their broker will not return, run `ottla cluster drain \
-                 NODE`."
+                 which are behind."
             }
             Kind::BackupBehind => {
                 "Bring back the object store and all partitions, then run `ottla backup now`."

@@ -304,7 +304,7 @@ impl Layout {
             let targets = brokers.values().filter(|broker| broker.role == Role::Target).count();
             Error::Conflict(format!(
                 "{} needs more than the {} that can take replicas. Add a broker, or lower the replication \
-                 factor with `ottla cluster reassign`",
+                 factor with `ottla cluster reassign`. To replace a dead broker, just start a successor with its id",
                 self.partitions[partition].name(),
                 plural(targets, "broker"),
             ))
