@@ -3,8 +3,8 @@
 import batches
 import brokers
 import pytest
-from clusters import ask, wait_until
-from commands import ottla
+from clusters import Cluster, ask, wait_until
+from commands import ottla, ottla_json
 
 
 @pytest.fixture
@@ -31,3 +31,26 @@ def test_a_trim_of_all_records_frees_the_open_segment(node):
     node.kill()
     ottla(node.start(), "produce", "orders", stdin="new\n")
     assert ottla(node, "consume", "orders", "-e", "-f", "%o %v\n").stdout == "1 new\n"
+
+
+class TwoRacks(Cluster):
+    """Nodes 1 and 2 share a rack."""
+
+    def options_of(self, node, home):
+        return super().options_of(node, home) | {"broker.rack": "west" if node == 3 else "east"}
+
+
+def test_nodes_and_racks_are_judged_together(keep, tmp_path):
+    cluster = keep(TwoRacks(tmp_path, ["ottla"] * 3)).start()
+    ottla(cluster, "topic", "create", "orders", "-p", 1, "-r", 3, "-c", "min.insync.replicas=2")
+    for alone in ([1], [2], ["--rack", "west"], [3, "--rack", "west"]):
+        ottla(cluster, "cluster", "can-stop", *alone, "--wait=1min")
+
+    for together in ([1, 2], ["1,2"], ["--rack", "east"], [1, "--rack", "west"]):
+        problems = ottla_json(cluster, "cluster", "can-stop", *together, code=10)["problems"]
+        assert [(each["problem"], each["count"]) for each in problems] == [("quorum", 1), ("under_min_isr", 1)]
+        assert all("fewer" in each["remedy"] for each in problems)
+
+    assert "no broker is in rack 'north'" in ottla(cluster, "cluster", "can-stop", "--rack", "north", code=3).stderr
+    assert "no node 9" in ottla(cluster, "cluster", "can-stop", 1, 9, code=3).stderr
+    ottla(cluster, "cluster", "can-stop", code=2)

@@ -110,7 +110,7 @@ enum Command {
     /// Check that all nodes are up and all replicas in sync
     #[command(after_help = HEALTH_EXAMPLES)]
     Health(health::Wait),
-    /// Check that a node may be stopped now: the gate of a rolling restart
+    /// Check that nodes may be stopped now: the gate of a rolling restart
     #[command(after_help = CAN_STOP_EXAMPLES)]
     CanStop(health::CanStop),
     /// Show the use of each log directory

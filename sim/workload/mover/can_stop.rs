@@ -54,7 +54,7 @@ impl<E: Env> Mover<'_, E> {
 
 async fn can_stop(admin: &Admin, broker: NodeId) -> Result<bool, Error> {
     let survey = Survey::take(admin).await?;
-    let stop = Stop { node: broker.0, accepts_unreplicated: false };
+    let stop = Stop::of_node(broker.0);
     Ok(stop.check(admin, survey).await?.troubles.is_empty())
 }
 

@@ -13,6 +13,8 @@ use crate::types::DirectoryId;
 /// What a cluster can do without a new node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Means {
+    /// A replica is on a broker that is not up.
+    has_down_broker: bool,
     /// The brokers that are up can take all replicas of those that are not.
     replaces_down_brokers: bool,
     /// The healthy brokers can take all replicas of those with a slow disk.
@@ -39,7 +41,9 @@ impl Means {
         }
 
         let voters = survey.voters();
+        let mut hosts = partitions.iter().flat_map(|each| &each.replicas);
         Means {
+            has_down_broker: hosts.any(|host| !up.contains(host)),
             replaces_down_brokers: can_host(&up, partitions),
             replaces_slow_brokers: can_host(&healthy, partitions),
             replicas_max: up.len(),
@@ -83,7 +87,7 @@ impl Means {
             Kind::BrokerDown if self.replaces_down_brokers => {
                 "To go on without it, run `ottla cluster decommission NODE`."
             }
-            Kind::Offline if self.replaces_down_brokers => {
+            Kind::Offline if self.replaces_down_brokers && self.has_down_broker => {
                 "To go on without it, run `ottla cluster unregister NODE` and `ottla cluster drain \
                  NODE --no-wait` instead."
             }
@@ -120,6 +124,7 @@ mod tests {
     fn a_cluster_without_a_spare_broker_is_advised_to_move_nothing() {
         let full = Means { replicas_min: 3, replicas_max: 3, ..Means::default() };
         let roomy = Means {
+            has_down_broker: true,
             replaces_down_brokers: true,
             replaces_slow_brokers: true,
             has_dynamic_voters: true,

@@ -1,4 +1,4 @@
-//! What would go wrong if a node stopped now: the gate of a rolling restart.
+//! What would go wrong if some nodes stopped now, all together: the gate of a rolling restart.
 //!
 //! **Invariant.** The metadata alone says what the stop takes away. A broker that does not answer
 //! this client may serve all others, so a failed probe only makes the verdict stricter.
@@ -11,6 +11,7 @@ use super::{Health, reports};
 use crate::cluster::{self, Partition};
 use crate::protocol::messages::describe_cluster_request::DescribeClusterRequest;
 use crate::survey::Survey;
+use crate::words::joined;
 use crate::{Admin, Error, Responses, disks, options};
 
 pub const MIN_ISR: &str = "min.insync.replicas";
@@ -19,22 +20,63 @@ pub const MIN_ISR: &str = "min.insync.replicas";
 const METADATA_WAIT_MAX: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Stop {
-    pub node: i32,
-    /// Partitions whose only replica is on this node may go offline, and so may a quorum of one.
+    pub nodes: BTreeSet<i32>,
+    /// All brokers in these racks stop, too.
+    pub racks: Vec<String>,
+    /// Partitions whose only replica is on such a node may go offline, and so may a quorum of one.
     pub accepts_unreplicated: bool,
 }
 
 impl Stop {
+    pub fn of_node(node: i32) -> Stop {
+        Stop { nodes: [node].into(), ..Stop::default() }
+    }
+
     /// The troubles are those that the stop would cause.
-    pub async fn check(self, admin: &Admin, survey: Survey) -> Result<Health, Error> {
-        let mut health = self.examine(admin, survey).await?;
+    pub async fn check(&self, admin: &Admin, survey: Survey) -> Result<Health, Error> {
+        let stop = self.with_brokers_of_racks(&survey)?;
+        let mut health = stop.examine(admin, survey).await?;
+
+        if !self.racks.is_empty() {
+            health.warnings.extend(stop.of_unplaced_voters(&health.survey));
+        }
         health.complete_remedies();
         Ok(health)
     }
 
-    async fn examine(self, admin: &Admin, survey: Survey) -> Result<Health, Error> {
+    fn with_brokers_of_racks(&self, survey: &Survey) -> Result<Stop, Error> {
+        let mut stop = self.clone();
+        for rack in &self.racks {
+            let in_rack = survey.brokers.iter().filter(|broker| broker.rack.as_ref() == Some(rack));
+            let ids = Vec::from_iter(in_rack.map(|broker| broker.id));
+            if ids.is_empty() {
+                return Err(Error::NotFound(format!(
+                    "no broker is in rack '{rack}': see `ottla cluster describe`"
+                )));
+            }
+            stop.nodes.extend(ids);
+        }
+        Ok(stop)
+    }
+
+    /// Only brokers register a rack, so the rack of a node that is only a controller is unknown.
+    fn of_unplaced_voters(&self, survey: &Survey) -> Option<String> {
+        let is_broker = |node: &i32| survey.brokers.iter().any(|broker| broker.id == *node);
+        let voters = survey.voters().iter().map(|voter| voter.replica_id);
+        let unplaced =
+            Vec::from_iter(voters.filter(|node| !is_broker(node) && !self.nodes.contains(node)));
+
+        (!unplaced.is_empty()).then(|| {
+            format!(
+                "the racks of the controllers {} are unknown: add the ids of those that stop, too",
+                joined(unplaced)
+            )
+        })
+    }
+
+    async fn examine(&self, admin: &Admin, survey: Survey) -> Result<Health, Error> {
         let current = current_broker(admin, &survey).await;
         let source = current.map_or_else(|| admin.clone(), |broker| admin.at(broker));
 
@@ -44,11 +86,9 @@ impl Stop {
             return Ok(health);
         }
 
-        let node = self.node;
-        let hosted = Vec::from_iter(
-            partitions.iter().filter(|partition| partition.replicas.contains(&node)),
-        );
-        if hosted.is_empty() && !survey.has_node(node) {
+        let hosts = BTreeSet::from_iter(partitions.iter().flat_map(|each| &each.replicas));
+        let is_known = |node: &i32| hosts.contains(node) || survey.has_node(*node);
+        if let Some(node) = self.nodes.iter().find(|node| !is_known(node)) {
             return Err(Error::NotFound(format!(
                 "the cluster has no node {node}: see `ottla cluster describe`"
             )));
@@ -62,41 +102,55 @@ impl Stop {
         }
 
         // The controller has taken all work from a fenced broker.
-        if survey.is_fenced(node) {
+        let mut serving = self.clone();
+        serving.nodes.retain(|node| !survey.is_fenced(*node));
+        if serving.nodes.is_empty() {
             return Ok(health);
         }
 
-        troubles.extend(self.of_partitions(&source, survey, &hosted).await?);
-        troubles.extend(self.of_damage(admin, survey).await);
-        if survey.is_up(node) {
-            troubles.extend(self.of_hidden(admin, survey, partitions).await?);
-        } else if survey.unreachable.contains_key(&node) || !hosted.is_empty() {
-            troubles.extend(self.of_unreachable(admin, survey).await);
-        }
+        troubles.extend(serving.of_partitions(&source, survey, partitions).await?);
+        troubles.extend(serving.of_damage(admin, survey).await);
+        troubles.extend(serving.of_hidden(admin, survey, partitions).await?);
+
+        let is_silent = |node: &&i32| {
+            !survey.is_up(**node) && (survey.unreachable.contains_key(node) || hosts.contains(node))
+        };
+        let silent = Vec::from_iter(serving.nodes.iter().filter(is_silent).copied());
+        troubles.extend(of_unreachable(admin, survey, &silent).await);
         Ok(health)
     }
 
-    fn of_quorum(self, survey: &Survey) -> Option<Trouble> {
-        let is_voter = survey.voters().iter().any(|voter| voter.replica_id == self.node);
-        let others = survey.live_voters.iter().filter(|&&voter| voter != self.node).count();
+    fn of_quorum(&self, survey: &Survey) -> Option<Trouble> {
+        let has_voter = survey.voters().iter().any(|voter| self.nodes.contains(&voter.replica_id));
+        let others = survey.live_voters.difference(&self.nodes).count();
         let voters = survey.voters().len();
 
         let is_lost =
-            is_voter && others * 2 <= voters && !(voters == 1 && self.accepts_unreplicated);
+            has_voter && others * 2 <= voters && !(voters == 1 && self.accepts_unreplicated);
         let detail = format!("only {others} of {voters} voters would be up: no majority");
-        is_lost.then(|| Trouble::new(Kind::Quorum, detail))
+        let mut trouble = is_lost.then(|| Trouble::new(Kind::Quorum, detail))?;
+
+        if survey.live_voters.len() == voters && voters > 2 {
+            trouble.remedy = "Stop fewer controllers at a time.".to_owned();
+        }
+        Some(trouble)
     }
 
     async fn of_partitions(
-        self,
+        &self,
         admin: &Admin,
         survey: &Survey,
-        hosted: &[&Partition],
+        partitions: &[Partition],
     ) -> Result<Vec<Trouble>, Error> {
+        let is_hosted =
+            |each: &&Partition| each.replicas.iter().any(|node| self.nodes.contains(node));
+        let hosted = Vec::from_iter(partitions.iter().filter(is_hosted));
+
         let mut topics = Vec::from_iter(hosted.iter().map(|partition| partition.topic.as_str()));
         topics.dedup();
         let options = options::of_topics(admin, &topics, Some(&[MIN_ISR])).await?;
 
+        let up = BTreeSet::from_iter(survey.up());
         let mut affected = BTreeMap::<Kind, Vec<String>>::new();
         for partition in hosted {
             let min_isr = options
@@ -107,7 +161,7 @@ impl Stop {
                 isr: partition.isr.clone(),
                 min_isr: min_isr.unwrap_or(partition.replicas.len()),
             };
-            if let Some(kind) = self.impact(&replication, &|id| survey.is_up(id)) {
+            if let Some(kind) = self.impact(&replication, &|id| up.contains(&id)) {
                 affected.entry(kind).or_default().push(partition.name());
             }
         }
@@ -115,21 +169,24 @@ impl Stop {
         let troubles = affected
             .into_iter()
             .filter_map(|(kind, names)| Trouble::of_partitions(kind, outcome(kind), names));
-        Ok(troubles.collect())
+        Ok(troubles.map(with_remedy_of_stop).collect())
     }
 
-    /// A damaged replica stays in the ISR, and the stop may take the last intact copy away. The
+    /// A damaged replica stays in the ISR, and the stop may take the last intact copy away. A
     /// node's own damage does not count, because its remedy may need the stop. Nor does damage in
-    /// partitions of which the node has no replica.
-    async fn of_damage(self, admin: &Admin, survey: &Survey) -> Vec<Trouble> {
-        let is_broker = cluster::active(&survey.brokers).any(|broker| broker == self.node);
-        let others = Vec::from_iter(survey.up().filter(|broker| is_broker && *broker != self.node));
+    /// partitions of which no other stopping node has a replica.
+    async fn of_damage(&self, admin: &Admin, survey: &Survey) -> Vec<Trouble> {
+        let stopping =
+            Vec::from_iter(cluster::active(&survey.brokers).filter(|id| self.nodes.contains(id)));
+        let stopping_beside = |broker: i32| stopping.iter().filter(move |node| **node != broker);
+        let asked =
+            Vec::from_iter(survey.up().filter(|broker| stopping_beside(*broker).next().is_some()));
 
         let mut found = Vec::new();
-        for (broker, report) in reports(admin, &others).await {
+        for (broker, report) in reports(admin, &asked).await {
             match report {
                 Ok(Some(Report { repair_sources: Some(sources), .. }))
-                    if !sources.contains(&self.node) => {}
+                    if !stopping_beside(broker).any(|node| sources.contains(node)) => {}
                 Ok(report) => {
                     let troubles = report.unwrap_or_default().troubles.into_iter();
                     let damage = troubles.filter(|trouble| trouble.kind == Kind::ReplicaDamaged);
@@ -144,59 +201,53 @@ impl Stop {
         found
     }
 
-    /// For the topics that the user may not describe. It fails if there are some, and the broker does not count them.
+    /// For the topics that the user may not describe. It fails if there are some, and a broker does not count them.
     async fn of_hidden(
-        self,
+        &self,
         admin: &Admin,
         survey: &Survey,
         visible: &[Partition],
     ) -> Result<Vec<Trouble>, Error> {
-        let report = reports(admin, &[self.node]).await.into_values().flatten().flatten().next();
-        if report
-            .as_ref()
-            .is_some_and(|report| report.hides_topics && is_behind(report, committed_end(survey)))
-        {
-            let detail = format!("broker {} lacks the latest metadata of hidden topics", self.node);
-            return Ok(vec![Trouble::new(Kind::BrokerDown, detail).on(self.node)]);
-        }
+        let asked = Vec::from_iter(survey.up().filter(|node| self.nodes.contains(node)));
 
-        let Some(hidden) = report.and_then(|report| report.hidden_partitions) else {
-            return disks::check_sees_all(admin, self.node, visible).await.map(|()| Vec::new());
-        };
-
+        let mut troubles = Vec::new();
         let mut affected = BTreeMap::<Kind, usize>::new();
-        for (replication, count) in hidden {
-            if let Some(kind) = self.impact(&replication, &|id| survey.is_up(id)) {
-                *affected.entry(kind).or_default() += count;
+        for (node, report) in reports(admin, &asked).await {
+            let report = report.ok().flatten().unwrap_or_default();
+            if report.hides_topics && is_behind(&report, committed_end(survey)) {
+                let detail = format!("broker {node} lacks the latest metadata of hidden topics");
+                troubles.push(Trouble::new(Kind::BrokerDown, detail).on(node));
+                continue;
+            }
+            let Some(hidden) = report.hidden_partitions else {
+                disks::check_sees_all(admin, node, visible).await?;
+                continue;
+            };
+
+            for (replication, count) in hidden {
+                // Each stopping broker in the ISR reports the partition, and the first one counts.
+                let is_first = !replication.isr.iter().any(|id| *id < node && asked.contains(id));
+                let impact = self.impact(&replication, &|id| survey.is_up(id));
+                if let Some(kind) = impact.filter(|_| is_first) {
+                    *affected.entry(kind).or_default() += count;
+                }
             }
         }
 
-        let troubles = affected
-            .into_iter()
-            .filter_map(|(kind, count)| Trouble::of_hidden(kind, outcome(kind), count));
-        Ok(troubles.collect())
-    }
-
-    /// Only the broker itself counts its replicas in hidden topics. Without its answer, another
-    /// broker must confirm that no topic is hidden.
-    async fn of_unreachable(self, admin: &Admin, survey: &Survey) -> Option<Trouble> {
-        let reports = reports(admin, &Vec::from_iter(survey.up())).await;
-        if reports.values().flatten().flatten().any(|report| !report.hides_topics) {
-            return None;
+        for (kind, count) in affected {
+            troubles
+                .extend(Trouble::of_hidden(kind, outcome(kind), count).map(with_remedy_of_stop));
         }
-
-        let detail = format!(
-            "broker {} does not answer, and may serve topics that the user may not describe",
-            self.node
-        );
-        Some(Trouble::new(Kind::BrokerDown, detail).on(self.node))
+        Ok(troubles)
     }
 
     /// What a partition loses. Another broker that is down may still be in the ISR, and does not
     /// count.
-    fn impact(self, partition: &Replication, is_up: &dyn Fn(i32) -> bool) -> Option<Kind> {
-        let others = partition.isr.iter().filter(|&&id| id != self.node && is_up(id)).count();
-        if !partition.isr.contains(&self.node) {
+    fn impact(&self, partition: &Replication, is_up: &dyn Fn(i32) -> bool) -> Option<Kind> {
+        let stops = |node: &i32| self.nodes.contains(node);
+        let others = partition.isr.iter().filter(|id| !stops(id) && is_up(**id)).count();
+
+        if !partition.isr.iter().any(stops) {
             None
         } else if partition.replicas == 1 {
             (!self.accepts_unreplicated).then_some(Kind::Unreplicated)
@@ -206,6 +257,27 @@ impl Stop {
             (others < partition.min_isr.min(partition.replicas)).then_some(Kind::UnderMinIsr)
         }
     }
+}
+
+/// Only a broker itself counts its replicas in hidden topics. Without the answers of the `silent`
+/// ones, another broker must confirm that no topic is hidden.
+async fn of_unreachable(admin: &Admin, survey: &Survey, silent: &[i32]) -> Vec<Trouble> {
+    if silent.is_empty() {
+        return Vec::new();
+    }
+
+    let reports = reports(admin, &Vec::from_iter(survey.up())).await;
+    if reports.values().flatten().flatten().any(|report| !report.hides_topics) {
+        return Vec::new();
+    }
+
+    let trouble = |&node: &i32| {
+        let detail = format!(
+            "broker {node} does not answer, and may serve topics that the user may not describe"
+        );
+        Trouble::new(Kind::BrokerDown, detail).on(node)
+    };
+    silent.iter().map(trouble).collect()
 }
 
 /// The end of the metadata that the quorum had committed at the survey.
@@ -269,6 +341,14 @@ async fn disagreement(admin: &Admin, survey: &Survey) -> Option<Trouble> {
     None
 }
 
+/// The partitions are not offline yet, so they need no election, but patience.
+fn with_remedy_of_stop(mut trouble: Trouble) -> Trouble {
+    if trouble.kind == Kind::Offline {
+        trouble.remedy = Kind::UnderMinIsr.remedy().to_owned();
+    }
+    trouble
+}
+
 fn outcome(kind: Kind) -> &'static str {
     match kind {
         Kind::Offline => "would have no replica in sync",
@@ -297,7 +377,7 @@ mod tests {
 
     #[test]
     fn a_stop_is_weighed_by_the_replicas_that_are_in_sync_and_up() {
-        let stop = Stop { node: 1, accepts_unreplicated: false };
+        let stop = Stop::of_node(1);
         let of = |replicas, isr: &[i32], min_isr, down: i32| {
             stop.impact(&Replication { replicas, isr: isr.to_vec(), min_isr }, &|id| id != down)
         };
@@ -309,5 +389,18 @@ mod tests {
         assert_eq!(of(3, &[2], 2, 0), None, "it is out of sync anyway");
         assert_eq!(of(2, &[1, 2], 2, 0), Some(Kind::UnderMinIsr));
         assert_eq!(of(1, &[1], 2, 0), Some(Kind::Unreplicated));
+    }
+
+    #[test]
+    fn nodes_that_stop_together_do_not_stand_in_for_each_other() {
+        let stop = Stop { nodes: [1, 2].into(), accepts_unreplicated: true, ..Stop::default() };
+        let of = |isr: &[i32]| {
+            let partition = Replication { replicas: isr.len(), isr: isr.to_vec(), min_isr: 2 };
+            stop.impact(&partition, &|_| true)
+        };
+
+        assert_eq!(of(&[1, 3, 4]), None);
+        assert_eq!(of(&[1, 2, 3]), Some(Kind::UnderMinIsr));
+        assert_eq!(of(&[1, 2]), Some(Kind::Offline));
     }
 }

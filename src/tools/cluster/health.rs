@@ -8,6 +8,7 @@ use ottla_admin::health::Health;
 use ottla_admin::health::stop::Stop;
 use ottla_admin::health::trouble::Trouble;
 use ottla_admin::survey::Survey;
+use ottla_admin::words::joined;
 use ottla_admin::{self as admin, Admin};
 use ottla_config::config::unit::duration;
 use serde::Serialize;
@@ -32,10 +33,13 @@ pub struct Wait {
 
 #[derive(Args, Clone, Debug)]
 pub struct CanStop {
-    /// The node id of a broker or controller
-    #[arg(value_name = "NODE")]
-    node: i32,
-    /// Pass although partitions whose only replica is on this node go offline
+    /// The ids of the brokers and controllers that would stop together
+    #[arg(value_name = "NODE", required_unless_present = "racks", value_delimiter = ',')]
+    nodes: Vec<i32>,
+    /// All brokers with this broker.rack stop, too; may be repeated
+    #[arg(long = "rack", value_name = "RACK")]
+    racks: Vec<String>,
+    /// Pass although partitions whose only replica is on such a node go offline
     #[arg(long)]
     ignore_unreplicated: bool,
     #[command(flatten)]
@@ -67,17 +71,35 @@ pub async fn health(session: Session, wait: &Wait) -> Result<(), Failure> {
 
 impl CanStop {
     pub async fn run(&self, session: Session) -> Result<(), Failure> {
-        let verdicts = ["can", "must not"].map(|it| format!("node {} {it} be stopped", self.node));
-        let stop = Stop { node: self.node, accepts_unreplicated: self.ignore_unreplicated };
-        check(session, &self.wait, Some(stop), verdicts).await
+        let stop = Stop {
+            nodes: self.nodes.iter().copied().collect(),
+            racks: self.racks.clone(),
+            accepts_unreplicated: self.ignore_unreplicated,
+        };
+
+        let subject = subject(&stop);
+        let verdicts = ["can", "must not"].map(|verb| format!("{subject} {verb} be stopped"));
+        check(session, &self.wait, Some(&stop), verdicts).await
     }
+}
+
+/// `node 2`, or `nodes 2,3 and rack a`.
+fn subject(stop: &Stop) -> String {
+    let mut parts = Vec::new();
+    match stop.nodes.len() {
+        0 => {}
+        1 => parts.push(format!("node {}", joined(&stop.nodes))),
+        _ => parts.push(format!("nodes {}", joined(&stop.nodes))),
+    }
+    parts.extend(stop.racks.iter().map(|rack| format!("rack {}", visible(rack))));
+    parts.join(" and ")
 }
 
 /// `verdicts` are the words for a check that passes, and for one that fails.
 async fn check(
     mut session: Session,
     wait: &Wait,
-    stop: Option<Stop>,
+    stop: Option<&Stop>,
     verdicts: [String; 2],
 ) -> Result<(), Failure> {
     let began = Instant::now();
@@ -113,7 +135,7 @@ fn obstacle(health: &Health) -> Option<&Trouble> {
     health.troubles.iter().find(|trouble| trouble.kind.holds_up_restarts())
 }
 
-async fn examine(admin: &Admin, stop: Option<Stop>) -> Result<Health, admin::Error> {
+async fn examine(admin: &Admin, stop: Option<&Stop>) -> Result<Health, admin::Error> {
     let mut survey = Survey::take(admin).await?;
     // A cluster without a quorum, such as one with ZooKeeper, can be checked all the same.
     if let Some(error) = survey.undisclosed.take_if(|error| !error.is_unsupported()) {

@@ -430,7 +430,7 @@ fn lasting_damage_forbids_only_the_stop_of_its_partitions_brokers() {
 
         let admin = Admin::new(&test.cluster.client());
         for (node, is_forbidden) in [(1, true), (2, true), (3, false)] {
-            let stop = Stop { node, accepts_unreplicated: false };
+            let stop = Stop::of_node(node);
             let health = stop.check(&admin, Survey::take(&admin).await.unwrap()).await.unwrap();
             let mut kinds = health.troubles.iter().map(|trouble| trouble.kind);
             assert_eq!(kinds.any(|kind| kind == Kind::ReplicaDamaged), is_forbidden, "node {node}");
