@@ -154,6 +154,11 @@ impl Transaction {
             TransactionState::Ongoing | TransactionState::Empty if !is_current => {
                 Err(ErrorCode::ProducerFenced)
             }
+            // A producer repeats only its own decision, so the coordinator has aborted this one for
+            // its timeout. Kafka Streams survives this code, and not INVALID_TXN_STATE (KAFKA-20785).
+            _ if is_retry && self.state.aborts() && !requested.aborts => {
+                Err(ErrorCode::ProducerFenced)
+            }
             // A repetition: the first request has raised the epoch.
             _ if is_retry => self.find_decided(requested.aborts),
             // The transaction is empty, perhaps because adding partitions failed. Clients abort in this

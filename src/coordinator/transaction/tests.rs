@@ -235,11 +235,15 @@ fn an_epoch_serves_many_transactions_or_one() {
             assert_eq!(after, if version == 2 { next(producer) } else { producer });
             let retried = world.end(producer, aborts);
             assert_eq!(retried, Err(ErrorCode::ConcurrentTransactions), "markers are missing");
-            assert_eq!(world.end(producer, !aborts), Err(ErrorCode::InvalidTxnState));
+            let opposite = match (version, aborts) {
+                (2, true) => ErrorCode::ProducerFenced,
+                _ => ErrorCode::InvalidTxnState,
+            };
+            assert_eq!(world.end(producer, !aborts), Err(opposite));
             world.work();
             assert_eq!(world.state().aborts(), aborts);
             assert_eq!(world.end(producer, aborts), Ok(after), "a retry");
-            assert_eq!(world.end(producer, !aborts), Err(ErrorCode::InvalidTxnState));
+            assert_eq!(world.end(producer, !aborts), Err(opposite));
             producer = after;
         }
     }
@@ -311,7 +315,7 @@ fn what_takes_too_long_is_aborted() {
         let (commits, aborts) = (world.end(producer, false), world.end(producer, true));
         match version {
             2 => {
-                assert_eq!(commits, Err(ErrorCode::InvalidTxnState));
+                assert_eq!(commits, Err(ErrorCode::ProducerFenced));
                 assert_eq!(aborts, Ok(next(producer)), "it learns that it was aborted");
                 world.add(next(producer), 0).unwrap();
             }
