@@ -30,7 +30,7 @@ def test_a_trim_of_all_records_frees_the_open_segment(node):
 
     node.kill()
     ottla(node.start(), "produce", "orders", stdin="new\n")
-    assert ottla(node, "consume", "orders", "-e", "-f", "%o %v\n").stdout == "1 new\n"
+    assert ottla(node, "consume", "orders", "-e", "-f", "%o %s\n").stdout == "1 new\n"
 
 
 class TwoRacks(Cluster):

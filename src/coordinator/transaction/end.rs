@@ -13,6 +13,10 @@ use crate::transaction::state::{
 use crate::transaction::{Refusal, TopicPartitions, TransactionContext, Transactions};
 use crate::types::{ProducerId, ProducerIdAndEpoch};
 
+/// For so long after the end of a transaction, the commit of an empty one may be ahead of its
+/// records. With Kafka, the writing of the markers mostly hides that race.
+const EARLY_COMMIT_MS_MAX: u64 = 5000;
+
 #[derive(Clone, Debug)]
 pub struct EndTransaction {
     pub id: Text,
@@ -52,7 +56,7 @@ impl Transactions {
         let known = self.by_id.get(id).ok_or(ErrorCode::InvalidProducerIdMapping)?;
         let found = match *version < EPOCHS_RAISED_SINCE {
             true => known.find_by_state(requested)?,
-            false => known.find_by_epoch(requested)?,
+            false => known.find_by_epoch(requested, ctx.wall_ms)?,
         };
         if let Found::Ended = found {
             // A repetition: all markers are written.
@@ -130,7 +134,7 @@ impl Transaction {
     }
 
     /// Finds the transaction by the producer epoch, since transaction version 2.
-    fn find_by_epoch(&self, requested: &EndTransaction) -> Result<Found, ErrorCode> {
+    fn find_by_epoch(&self, requested: &EndTransaction, now_ms: i64) -> Result<Found, ErrorCode> {
         let ProducerIdAndEpoch { id, epoch } = requested.producer;
         let is_current = requested.producer == self.producer;
         let is_exchanged =
@@ -164,9 +168,20 @@ impl Transaction {
             // The transaction is empty, perhaps because adding partitions failed. Clients abort in this
             // case.
             _ if is_current && requested.aborts => Ok(Found::Open),
+            // Java's producer may send a commit ahead of its records. After this code it sends the
+            // records first, and then the commit again.
+            _ if is_current && self.has_just_ended(now_ms) => {
+                Err(ErrorCode::ConcurrentTransactions)
+            }
             _ if is_current => Err(ErrorCode::InvalidTxnState),
             _ => Err(ErrorCode::ProducerFenced),
         }
+    }
+
+    fn has_just_ended(&self, now_ms: i64) -> bool {
+        let has_ended =
+            self.state != TransactionState::Empty && self.version >= EPOCHS_RAISED_SINCE;
+        has_ended && now_ms.abs_diff(self.updated_ms) < EARLY_COMMIT_MS_MAX
     }
 
     fn find_decided(&self, aborts: bool) -> Result<Found, ErrorCode> {

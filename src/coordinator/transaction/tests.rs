@@ -441,6 +441,21 @@ fn the_next_coordinator_ends_what_was_decided() {
 }
 
 #[test]
+fn a_commit_ahead_of_its_records_may_be_repeated_and_never_succeeds_without_them() {
+    let mut world = World::new(2);
+    let mut producer = world.init(None).unwrap();
+    for aborts in [false, true, false] {
+        world.add(producer, 0).unwrap();
+        producer = world.end(producer, aborts).unwrap();
+        world.work();
+        assert_eq!(world.end(producer, false), Err(ErrorCode::ConcurrentTransactions));
+    }
+
+    world.pass(5000);
+    assert_eq!(world.end(producer, false), Err(ErrorCode::InvalidTxnState), "the retries end");
+}
+
+#[test]
 fn an_abort_without_partitions_needs_no_markers() {
     let mut world = World::new(2);
     let producer = world.init(None).unwrap();
