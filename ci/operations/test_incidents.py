@@ -1,10 +1,12 @@
 """What an operator does in a first incident, with the default options. `test_remedies.py` has the printed remedies."""
 
+import time
+
 import batches
 import brokers
 import pytest
 from clusters import Cluster, ask, wait_until
-from commands import ottla, ottla_json
+from commands import ottla, ottla_json, rows
 
 
 @pytest.fixture
@@ -54,3 +56,23 @@ def test_nodes_and_racks_are_judged_together(keep, tmp_path):
     assert "no broker is in rack 'north'" in ottla(cluster, "cluster", "can-stop", "--rack", "north", code=3).stderr
     assert "no node 9" in ottla(cluster, "cluster", "can-stop", 1, 9, code=3).stderr
     ottla(cluster, "cluster", "can-stop", code=2)
+
+
+def test_a_plus_skips_and_a_time_without_its_sign_is_refused(node):
+    ottla(node.start(), "produce", "orders", stdin="".join(f"{number}\n" for number in range(100)))
+    ottla(node, "topic", "trim", "orders", "--before", 10, "--yes")
+    seek = ["group", "seek", "billing", "--topic", "orders", "--to"]
+    assert "no committed offset in orders-0" in ottla(node, *seek, "+1", code=3).stderr
+
+    assert [ottla_json(node, *seek, position)["to"] for position in (50, "+1", "+0", "+500")] == [50, 51, 51, 100]
+    assert "out of range in orders-0" in ottla(node, *seek, 5).stderr
+
+    an_hour_ago = int(time.time() - 3600)
+    for number in (an_hour_ago, an_hour_ago * 1000):
+        for command in (seek, ["consume", "orders", "-e", "-o"], ["consume", "orders", "--until"], ["topic", "offsets", "orders", "--at"]):
+            assert f"@{an_hour_ago}000" in ottla(node, *command, number, code=2).stderr
+    assert [row["committed"] for row in rows(node, "group", "lag", "billing")] == [10]
+
+    assert ottla(node, "consume", "orders", "-o", "+5", "--until", "+2").stdout.split() == ["15", "16"]
+    assert "group seek" in ottla(node, "consume", "orders", "-g", "billing", "-o", "+5", code=2).stderr
+    assert ottla_json(node, "topic", "trim", "orders", "--before", "+5", "--yes")["to"] == 15

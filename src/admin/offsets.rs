@@ -21,6 +21,34 @@ pub type Offsets = BTreeMap<PartitionId, i64>;
 /// The partitions of each leader.
 pub type ByLeader = BTreeMap<i32, Vec<PartitionId>>;
 
+/// Where a command shall go in each partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    Position(Position),
+    /// So many offsets further. The command says from where.
+    Skip(u64),
+}
+
+impl Target {
+    /// The error for an offset beyond `end_max` that is a time of these years, in milliseconds or
+    /// in seconds. Other tools take timestamps in that form, and here it would mean the end.
+    pub fn mistaken_time(self, end_max: i64, now_ms: i64) -> Option<String> {
+        const YEAR_MS: i64 = 365 * 24 * 3_600_000;
+
+        let Target::Position(Position::At(offset)) = self else { return None };
+        let these_years = now_ms - 20 * YEAR_MS..now_ms + YEAR_MS;
+        let readings = [offset.0, offset.0.saturating_mul(1000)];
+        let time_ms = readings.into_iter().find(|time_ms| these_years.contains(time_ms))?;
+
+        (offset.0 > end_max).then(|| {
+            format!(
+                "the offset {offset} is beyond the end, and looks like a time: write @{time_ms} \
+                 for that time, or `end`"
+            )
+        })
+    }
+}
+
 #[derive(Default)]
 pub struct Found {
     /// -1 where all records are older than the requested time.
@@ -210,4 +238,24 @@ pub async fn resolve(admin: &Admin, ends: &Offsets, position: Position) -> Resul
         wanted.insert(id.clone(), offset.min(end).max(starts[id]));
     }
     Ok(wanted)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::Offset;
+
+    #[test]
+    fn only_a_recent_time_beyond_the_end_is_taken_for_a_mistake() {
+        const NOW_MS: i64 = 1_800_000_000_000;
+        let advice =
+            |offset, end| Target::Position(Position::At(Offset(offset))).mistaken_time(end, NOW_MS);
+
+        assert!(advice(NOW_MS - 5, 100).unwrap().contains("@1799999999995"));
+        assert!(advice(1_799_999_999, 100).unwrap().contains("@1799999999000"));
+        assert_eq!(advice(1_799_999_999, 1_799_999_999), None, "the log has that offset");
+        for far_end in [101, 999_999_999, i64::from(i32::MAX), 9_999_999_999, i64::MAX] {
+            assert_eq!(advice(far_end, 100), None, "{far_end}");
+        }
+    }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
+use ottla_admin::offsets::Target;
 use ottla_base::types::{Offset, TopicId};
 use ottla_client::client::consumer::{ConsumedRecord, Consumer};
 use ottla_client::client::group::member::GroupConsumer;
@@ -17,7 +18,7 @@ use super::failure::Failure;
 use super::filter::{self, Filter};
 use super::output;
 use super::pattern::Patterns;
-use super::position::{self, position};
+use super::position::{self, target};
 use super::record_format::{self, JsonRecord, RecordFormat};
 use super::refusal::{PARTLY_DONE, failed, has_partitions};
 use super::registry::RegistryFlags;
@@ -66,9 +67,9 @@ pub struct Arguments {
     #[arg(conflicts_with_all = ["offset", "from_beginning", "partition", "uncommitted", "filter", "until"])]
     share: bool,
     /// Where to start; with --group, only in partitions without a committed offset
-    #[arg(short, long, value_name = "POSITION", default_value = "start", value_parser = position)]
+    #[arg(short, long, value_name = "POSITION", default_value = "start", value_parser = target)]
     #[arg(allow_hyphen_values = true)]
-    offset: Position,
+    offset: Target,
     /// The same as --offset start, which is the default
     #[arg(long, conflicts_with = "offset")]
     from_beginning: bool,
@@ -76,8 +77,8 @@ pub struct Arguments {
     #[arg(short, long)]
     exit_at_end: bool,
     /// Stop before this position in each partition, or at its current end if that comes first
-    #[arg(long, value_name = "POSITION", value_parser = position, allow_hyphen_values = true)]
-    until: Option<Position>,
+    #[arg(long, value_name = "POSITION", value_parser = target, allow_hyphen_values = true)]
+    until: Option<Target>,
     /// Stop after this many records
     #[arg(short, long, value_name = "N", short_alias = 'n', alias = "max-messages")]
     count: Option<u64>,
@@ -263,7 +264,16 @@ impl Arguments {
     }
 
     async fn open(&self, mut client: Client<TokioEnv>) -> Result<Source, Failure> {
-        ends::check_order(self.start(), self.until.unwrap_or(Position::End))?;
+        ends::check_order(self.start(), self.end())?;
+        let reset = match (self.start(), self.end(), &self.group) {
+            (Target::Skip(_), _, Some(_)) | (_, Target::Skip(_), Some(_)) => {
+                let line = "+N cannot count from the offsets of a group here. To skip records, run \
+                    `ottla group seek GROUP --to +N`; to print N records, use --count";
+                return Err(Failure::Usage(line.to_owned()));
+            }
+            (Target::Position(position), ..) => position,
+            (Target::Skip(_), ..) => Position::Start,
+        };
 
         let (mut assigned, mut ends) = (Vec::new(), Positions::new());
         for name in &self.topics {
@@ -273,6 +283,9 @@ impl Arguments {
 
             let bounds = client.retry(async |client| Bounds::find(client, self, name).await).await;
             let bounds = bounds.map_err(failed(&what))?;
+            for each in [self.start(), self.end()] {
+                position::check_is_no_time(each, bounds.log_ends.values().map(|end| end.0))?;
+            }
             bounds.warn_if_held_back();
 
             let Bounds { topic, starts, ends: topic_ends, .. } = bounds;
@@ -282,7 +295,7 @@ impl Arguments {
         }
         let mut source = match &self.group {
             Some(group) => {
-                Source::Member(GroupConsumer::new(client, group, self.topics.clone(), self.start()))
+                Source::Member(GroupConsumer::new(client, group, self.topics.clone(), reset))
             }
             None => {
                 let mut consumer = Consumer::new(client);
@@ -300,7 +313,9 @@ impl Arguments {
     }
 
     fn warn_if_out_of_range(&self, topic: &str, starts: &PartitionOffsets) {
-        let (Position::At(wanted), None) = (self.start(), &self.group) else { return };
+        let (Target::Position(Position::At(wanted)), None) = (self.start(), &self.group) else {
+            return;
+        };
         for (partition, start) in starts.iter().filter(|(_, start)| **start != wanted) {
             let side = if *start < wanted { "end" } else { "start" };
             output::warn(&format!(
@@ -324,8 +339,12 @@ impl Arguments {
         Err(Failure::Request { code: code as u8, line })
     }
 
-    fn start(&self) -> Position {
-        if self.from_beginning { Position::Start } else { self.offset }
+    fn start(&self) -> Target {
+        if self.from_beginning { Target::Position(Position::Start) } else { self.offset }
+    }
+
+    fn end(&self) -> Target {
+        self.until.unwrap_or(Target::Position(Position::End))
     }
 
     fn partitions(&self) -> Partitions<'_> {

@@ -5,7 +5,10 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use ottla_admin::Admin;
 use ottla_admin::cluster::Partition;
-use ottla_admin::groups::{self, Kind, Listed, reset};
+use ottla_admin::groups::reset::{self, NewOffset};
+use ottla_admin::groups::{self, Kind, Listed};
+use ottla_admin::offsets::Target;
+use ottla_admin::words::examples;
 use ottla_base::types::cold::ColdCollect;
 use ottla_client::client::offsets::Position;
 use ottla_config::config::unit::duration;
@@ -13,7 +16,7 @@ use ottla_config::config::unit::duration;
 use super::failure::Failure;
 use super::output;
 use super::partitions::{self, Selection, selection};
-use super::position::{self, position};
+use super::position::{self, target};
 use super::refusal::{NOT_FOUND, OrFail, Tally};
 use super::session::{Caution, Flags, Session};
 
@@ -42,7 +45,8 @@ the records that are not done.";
 const SEEK_EXAMPLES: &str = "\
 Examples:
   ottla group seek billing --to @-1h --dry-run          show the new offsets, and change nothing
-  ottla group seek billing --topic orders:0,3 --to start";
+  ottla group seek billing --topic orders:0,3 --to start
+  ottla group seek billing --topic orders:1 --to +1     skip one record";
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = EXAMPLES)]
@@ -103,8 +107,8 @@ struct Seek {
     #[arg(value_name = "GROUP")]
     name: String,
     /// The new position; see below
-    #[arg(long, value_name = "POSITION", value_parser = position, allow_hyphen_values = true)]
-    to: Position,
+    #[arg(long, value_name = "POSITION", value_parser = target, allow_hyphen_values = true)]
+    to: Target,
     /// Only this topic, or some of its partitions; may be repeated [default: all with a committed offset]
     #[arg(short, long = "topic", value_name = "TOPIC[:N,...]", value_parser = selection)]
     topics: Vec<Selection>,
@@ -174,10 +178,25 @@ impl Seek {
             let line = format!("{what}: it has no committed offsets. Name a topic with --topic");
             return Err(Failure::Request { code: NOT_FOUND, line });
         }
+        position::check_is_no_time(self.to, plan.iter().map(|row| row.end))?;
+        self.warn_if_out_of_range(&plan);
+
         if !self.dry_run {
             reset::execute(admin, &group, &plan).await.or_fail(&what)?;
         }
         session.output.rows(&["topic", "partition", "from", "to"], &plan)
+    }
+
+    fn warn_if_out_of_range(&self, plan: &[NewOffset]) {
+        let Target::Position(Position::At(wanted)) = self.to else { return };
+        let moved = plan.iter().filter(|row| row.to != wanted.0);
+
+        let names = examples(moved.map(|row| format!("{}-{}", row.topic, row.partition)));
+        if !names.is_empty() {
+            output::warn(&format!(
+                "offset {wanted} is out of range in {names}: the nearest end of the log is used"
+            ));
+        }
     }
 }
 

@@ -1,20 +1,26 @@
-//! Places in a partition, as people name them: `start`, `end`, `42`, `-10`, `@2026-01-31T08:00`, `@-1h`.
+//! Places in a partition, as people name them: `start`, `end`, `42`, `-10`, `+10`, `@2026-01-31T08:00`, `@-1h`.
 
 use std::ops::Range;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use ottla_admin::offsets::Target;
 use ottla_base::types::Offset;
 use ottla_base::types::date::timestamp_ms;
-use ottla_client::client::offsets::Position;
+use ottla_client::client::offsets::{Isolation, PartitionOffsets, Partitions, Position};
+use ottla_client::client::{CallError, Client, Topic};
 use ottla_config::config::unit::duration;
+use ottla_os::TokioEnv;
 
 use super::escape::quoted;
+use super::failure::Failure;
 
 pub const HELP: &str = "\
 Positions:
   start, end                the first record, or after the last; also earliest, latest
   42                        the offset 42
   -10                       ten records before the end
+  +10                       ten records further: than the committed offset for `group seek`,
+                            than --offset for --until, and otherwise than the first record
   @2026-01-31T08:00         the first record since then, in UTC unless it ends like +02:00
   @-1h                      the first record of the last hour
   @1769846400000            a time in milliseconds since 1970";
@@ -22,13 +28,62 @@ Positions:
 /// Numbers of 8 to 10 digits, such as 20270101 or the output of `date +%s`. As milliseconds they are in 1970.
 const SECONDS_OR_DATES: Range<i64> = 10_000_000..10_000_000_000;
 
-pub fn position(text: &str) -> Result<Position, String> {
-    let wrong = || {
-        format!(
-            "{} is not a position: use start, end, 42, -10, @2026-01-31T08:00 or @-1h",
-            quoted(text)
-        )
+/// As `position`, and also `+N`.
+pub fn target(text: &str) -> Result<Target, String> {
+    match text.strip_prefix('+') {
+        Some(count) => digits(count).map(Target::Skip).ok_or_else(|| not_a_position(text)),
+        None => position(text).map(Target::Position),
+    }
+}
+
+/// The offset at `target` in each partition, never outside of its log. A skip counts from `origins`,
+/// or else from the start of the log.
+pub async fn resolve(
+    client: &mut Client<TokioEnv>,
+    (topic, wanted): (&Topic, Partitions<'_>),
+    target: Target,
+    origins: Option<&PartitionOffsets>,
+    isolation: Isolation,
+) -> Result<PartitionOffsets, CallError> {
+    let count = match target {
+        Target::Position(position) => {
+            return client.resolve_with(topic, wanted, position, isolation).await;
+        }
+        Target::Skip(count) => count,
     };
+
+    let mut offsets = match origins {
+        Some(origins) => origins.clone(),
+        None => client.resolve_with(topic, wanted, Position::Start, isolation).await?,
+    };
+    let ends = client.resolve_with(topic, wanted, Position::End, isolation).await?;
+    for (partition, offset) in &mut offsets {
+        let end = ends.get(partition).ok_or(CallError::IncompleteResponse)?;
+        *offset = Offset(offset.0.saturating_add_unsigned(count).min(end.0));
+    }
+    Ok(offsets)
+}
+
+/// Refuses a timestamp that lacks its `@`. `ends` are those of the partitions.
+pub fn check_is_no_time(target: Target, ends: impl Iterator<Item = i64>) -> Result<(), Failure> {
+    let mistake = target.mistaken_time(ends.max().unwrap_or(0), now_ms());
+    mistake.map_or(Ok(()), |line| Err(Failure::Usage(line)))
+}
+
+/// Rust's parser would also take a plus sign.
+fn digits(text: &str) -> Option<u64> {
+    text.parse().ok().filter(|_| !text.starts_with('+'))
+}
+
+fn not_a_position(text: &str) -> String {
+    format!(
+        "{} is not a position: use start, end, 42, -10, +10, @2026-01-31T08:00 or @-1h",
+        quoted(text)
+    )
+}
+
+pub fn position(text: &str) -> Result<Position, String> {
+    let wrong = || not_a_position(text);
     if let Some(time) = text.strip_prefix('@') {
         let timestamp_ms = match time.strip_prefix('-') {
             Some(ago) => now_ms() - duration(ago)?.as_millis() as i64,
@@ -47,9 +102,9 @@ pub fn position(text: &str) -> Result<Position, String> {
         "start" | "beginning" | "earliest" | "oldest" => Ok(Position::Start),
         "end" | "latest" | "newest" => Ok(Position::End),
         _ => match text.strip_prefix('-') {
-            Some(count) => count.parse().map(Position::BeforeEnd).map_err(|_| wrong()),
+            Some(count) => digits(count).map(Position::BeforeEnd).ok_or_else(wrong),
             None => {
-                let offset = text.parse().ok().filter(|&offset: &i64| offset >= 0);
+                let offset = digits(text).and_then(|offset| i64::try_from(offset).ok());
                 offset.map(|offset| Position::At(Offset(offset))).ok_or_else(wrong)
             }
         },
@@ -94,6 +149,15 @@ mod tests {
         assert!((now_ms() - timestamp_ms - 3_600_000).abs() < 60_000);
         for wrong in ["", "now", "--1", "1.5", "@", "@then", "@-5"] {
             assert!(position(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_plus_sign_never_makes_an_offset() {
+        assert_eq!(target("+1"), Ok(Target::Skip(1)));
+        assert_eq!(target("1"), Ok(Target::Position(Position::At(Offset(1)))));
+        for wrong in ["+", "++1", "+-1", "-+1", "+1h"] {
+            assert!(target(wrong).is_err(), "{wrong}");
         }
     }
 }

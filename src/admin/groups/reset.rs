@@ -6,11 +6,12 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 
 use super::description::{Group, describe};
+use super::progress::GroupProgress;
 use super::{Kind, progress};
 use crate::client::fetch::LATEST;
 use crate::client::offsets::Position;
 use crate::cluster::PartitionId;
-use crate::offsets::{self, Offsets};
+use crate::offsets::{self, Offsets, Target};
 use crate::protocol::error::ErrorCode;
 use crate::types::cold::ColdCollect;
 use crate::{Admin, Error};
@@ -41,13 +42,16 @@ pub async fn plan(
     admin: &Admin,
     group: &Group,
     ids: Option<BTreeSet<PartitionId>>,
-    to: Position,
+    to: Target,
 ) -> Result<Vec<NewOffset>, Error> {
     let current = progress::of_group(admin, group).await?;
     let ids = ids.unwrap_or_else(|| current.keys().cloned().cold_collect());
 
     let ends = admin.retry(|| offsets::find_all(admin, &ids, LATEST)).await?;
-    let targets = admin.retry(|| offsets::resolve(admin, &ends, to)).await?;
+    let targets = match to {
+        Target::Position(to) => admin.retry(|| offsets::resolve(admin, &ends, to)).await?,
+        Target::Skip(count) => skipped(admin, &current, &ends, count).await?,
+    };
 
     let rows = ids.into_iter().map(|id| NewOffset {
         from: current.get(&id).and_then(|progress| progress.offset),
@@ -57,6 +61,28 @@ pub async fn plan(
         partition: id.1,
     });
     Ok(rows.collect())
+}
+
+/// The offsets `count` further than those that the group would read next, and at most the `ends`.
+async fn skipped(
+    admin: &Admin,
+    current: &GroupProgress,
+    ends: &Offsets,
+    count: u64,
+) -> Result<Offsets, Error> {
+    let mut offsets = admin.retry(|| offsets::resolve(admin, ends, Position::Start)).await?;
+    for (id @ (topic, index), offset) in &mut offsets {
+        let committed = current.get(id).and_then(|progress| progress.offset).ok_or_else(|| {
+            Error::NotFound(format!(
+                "it has no committed offset in {topic}-{index} to skip from. Name other partitions, \
+                 or an offset"
+            ))
+        })?;
+
+        // Records that retention has deleted are not among those to skip.
+        *offset = committed.max(*offset).saturating_add_unsigned(count).min(ends[id]);
+    }
+    Ok(offsets)
 }
 
 pub async fn execute(admin: &Admin, group: &Group, plan: &[NewOffset]) -> Result<(), Error> {

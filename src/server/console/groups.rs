@@ -14,6 +14,7 @@ use crate::admin::cluster::PartitionId;
 use crate::admin::groups::lag::{self, Lags};
 use crate::admin::groups::reset::{self, NewOffset};
 use crate::admin::groups::{self, Kind, Listed, description};
+use crate::admin::offsets::Target;
 use crate::protocol::error::ErrorCode;
 use crate::types::cold::{ColdCollect, ColdSort};
 
@@ -170,7 +171,7 @@ pub(super) async fn reset(
     commits: bool,
 ) -> Outcome<Page<ResetRow>> {
     let admin = cluster.admin();
-    let to = position(&form.to)?;
+    let to = Target::Position(position(&form.to)?);
     let group = description::describe(&admin, &form.group).await?;
     if !group.members.is_empty() {
         return Err(Problem::of_code(ErrorCode::NonEmptyGroup, None));
@@ -178,6 +179,11 @@ pub(super) async fn reset(
 
     let ids = form.partitions(cluster).await?;
     let plan = reset::plan(&admin, &group, ids, to).await?;
+    let end_max = plan.iter().map(|row| row.end).max().unwrap_or(0);
+    if let Some(line) = to.mistaken_time(end_max, admin.wall_ms()) {
+        return Err(Problem::invalid(&line));
+    }
+
     if commits {
         reset::execute(&admin, &group, &plan).await?;
     }

@@ -95,7 +95,9 @@ struct ShownHeader {
 }
 
 pub(super) fn position(text: &str) -> Outcome<Position> {
-    let number = |digits: &str| digits.parse::<i64>().ok().filter(|it| *it >= 0);
+    // A plus sign means a skip to the commands, so it must not pass for an offset here.
+    let number =
+        |digits: &str| digits.parse::<i64>().ok().filter(|_| !digits.starts_with(['+', '-']));
     let position = match (text, text.split_at_checked(1)) {
         ("start", _) => Some(Position::Start),
         ("end", _) => Some(Position::End),

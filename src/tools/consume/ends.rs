@@ -1,5 +1,6 @@
 //! Where `ottla consume` stops, and what an open transaction keeps it from printing.
 
+use ottla_admin::offsets::Target;
 use ottla_admin::words::{examples, plural};
 use ottla_client::client::offsets::{Isolation, PartitionOffsets, Position};
 use ottla_client::client::{CallError, Client, Topic};
@@ -8,17 +9,21 @@ use ottla_os::TokioEnv;
 use super::Arguments;
 use crate::failure::Failure;
 use crate::output;
+use crate::position::resolve;
 
 /// The offsets of one topic.
 pub(super) struct Bounds {
     pub topic: Topic,
     pub starts: PartitionOffsets,
     pub ends: PartitionOffsets,
+    /// What `ends` would be without `--until`.
+    pub log_ends: PartitionOffsets,
     /// What `ends` would be without open transactions.
     wanted_ends: PartitionOffsets,
 }
 
-pub(super) fn check_order(start: Position, until: Position) -> Result<(), Failure> {
+pub(super) fn check_order(start: Target, until: Target) -> Result<(), Failure> {
+    let (Target::Position(start), Target::Position(until)) = (start, until) else { return Ok(()) };
     let is_reversed = match (start, until) {
         (Position::At(start), Position::At(until)) => until < start,
         (Position::Time { timestamp_ms: start }, Position::Time { timestamp_ms: until }) => {
@@ -48,23 +53,25 @@ impl Bounds {
         };
         let wanted = arguments.partitions();
         let topic = client.topic(name).await?;
-        let starts = client.resolve_with(&topic, wanted, arguments.start(), isolation).await?;
+        let partitions = (&topic, wanted);
+        let starts = resolve(client, partitions, arguments.start(), None, isolation).await?;
 
         // In this order, what is written in between does not count as held back.
-        let until = arguments.until.unwrap_or(Position::End);
-        let counts_from =
-            if until == Position::End { Isolation::ReadUncommitted } else { isolation };
-        let wanted_ends = client.resolve_with(&topic, wanted, until, counts_from).await?;
-        let mut ends = client.resolve_with(&topic, wanted, Position::End, isolation).await?;
+        let until = arguments.end();
+        let is_until_end = until == Target::Position(Position::End);
+        let counts_from = if is_until_end { Isolation::ReadUncommitted } else { isolation };
+        let wanted_ends = resolve(client, partitions, until, Some(&starts), counts_from).await?;
+        let log_ends = client.resolve_with(&topic, wanted, Position::End, isolation).await?;
 
         // The high watermark may be within a transaction that has been committed since.
-        if until != Position::End {
+        let mut ends = log_ends.clone();
+        if !is_until_end {
             for (partition, end) in &mut ends {
                 *end =
                     (*end).min(*wanted_ends.get(partition).ok_or(CallError::IncompleteResponse)?);
             }
         }
-        Ok(Bounds { topic, starts, ends, wanted_ends })
+        Ok(Bounds { topic, starts, ends, log_ends, wanted_ends })
     }
 
     pub fn warn_if_held_back(&self) {

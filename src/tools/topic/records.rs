@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use ottla_admin::cluster::{self, Partition};
 use ottla_admin::disks::LogDirs;
+use ottla_admin::offsets::Target;
 use ottla_admin::words::{examples, plural};
 use ottla_admin::{self as admin, Admin, options};
 use ottla_base::types::Offset;
@@ -22,7 +23,7 @@ use crate::failure::Failure;
 use crate::log_dirs::take_tally;
 use crate::output;
 use crate::partitions::{self, Selection, selection};
-use crate::position::{self, position};
+use crate::position::{self, target};
 use crate::refusal::{NO_ANSWER, OrFail, Tally, failed, has_partitions};
 use crate::session::{Caution, Session};
 use crate::table::size;
@@ -41,8 +42,8 @@ pub struct Offsets {
     #[arg(required = true, value_name = "TOPIC[:N,...]", value_parser = selection)]
     topics: Vec<Selection>,
     /// Also show the offset at this position, such as @2026-01-31T08:00 or @-1h
-    #[arg(long, value_name = "POSITION", value_parser = position, allow_hyphen_values = true)]
-    at: Option<Position>,
+    #[arg(long, value_name = "POSITION", value_parser = target, allow_hyphen_values = true)]
+    at: Option<Target>,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -62,8 +63,8 @@ pub struct Trim {
     #[arg(value_name = "TOPIC[:N,...]", value_parser = selection)]
     topic: Selection,
     /// The first record to keep; see below
-    #[arg(long, value_name = "POSITION", value_parser = position, allow_hyphen_values = true)]
-    before: Position,
+    #[arg(long, value_name = "POSITION", value_parser = target, allow_hyphen_values = true)]
+    before: Target,
     #[command(flatten)]
     caution: Caution,
 }
@@ -102,7 +103,7 @@ struct Trimmed<'a> {
 async fn ranges(
     session: &mut Session,
     selected: &Selection,
-    at: Option<Position>,
+    at: Option<Target>,
     what: &str,
 ) -> Result<(Topic, Vec<Range>), Failure> {
     let (name, wanted) = (&selected.topic, selected.partitions.as_deref());
@@ -110,14 +111,17 @@ async fn ranges(
     has_partitions(what, &topic.map_err(failed(what))?, wanted)?;
     let found = session.client.retry(async |client| {
         let (topic, mut offsets) = (client.topic(name).await?, Vec::<PartitionOffsets>::new());
-        for position in [Position::Start, Position::End].into_iter().chain(at) {
-            offsets.push(
-                client.resolve_with(&topic, wanted, position, Isolation::ReadUncommitted).await?,
-            );
+        for each in [Position::Start, Position::End].map(Target::Position).into_iter().chain(at) {
+            let isolation = Isolation::ReadUncommitted;
+            offsets.push(position::resolve(client, (&topic, wanted), each, None, isolation).await?);
         }
         Ok((topic, offsets))
     });
     let (topic, offsets) = found.await.map_err(failed(what))?;
+    if let Some(at) = at {
+        position::check_is_no_time(at, offsets[1].values().map(|end| end.0))?;
+    }
+
     let get = |which: usize, partition| Some(offsets.get(which)?.get(&partition)?.0);
     let rows = offsets[0].iter().map(|(&partition, start)| Range {
         topic: name.clone(),
@@ -229,7 +233,7 @@ impl Trim {
         let name = &self.topic.topic;
         let what = format!("no records of topic '{name}' deleted");
         let (_, ranges) = ranges(&mut session, &self.topic, Some(self.before), &what).await?;
-        if let Position::At(offset) = self.before
+        if let Target::Position(Position::At(offset)) = self.before
             && let Some(short) = ranges.iter().find(|range| range.end_offset < offset.0)
         {
             let Range { partition, end_offset, .. } = short;
