@@ -76,3 +76,17 @@ def test_a_plus_skips_and_a_time_without_its_sign_is_refused(node):
     assert ottla(node, "consume", "orders", "-o", "+5", "--until", "+2").stdout.split() == ["15", "16"]
     assert "group seek" in ottla(node, "consume", "orders", "-g", "billing", "-o", "+5", code=2).stderr
     assert ottla_json(node, "topic", "trim", "orders", "--before", "+5", "--yes")["to"] == 15
+
+
+def test_a_reset_and_the_lag_name_the_partitions_that_they_leave_out(node):
+    ottla(node.start(), "topic", "create", "orders", "-p", 3)
+    ottla(node, "group", "seek", "billing", "--topic", "orders:0", "--to", "start")
+    assert ottla(node, "group", "lag", "billing").stderr == ""
+
+    ottla(node, "produce", "orders", "-p", 1, stdin="backlog\n")
+    assert "leaves out orders-1, orders-2" in ottla(node, "group", "seek", "billing", "--to", "end").stderr
+    for groups in (["billing"], []):
+        assert ottla(node, "group", "lag", *groups).stderr.endswith(" 1 partition without a committed offset or a member: orders-1\n")
+
+    assert ottla(node, "group", "seek", "billing", "--topic", "orders", "--to", "end").stderr == ""
+    assert ottla(node, "group", "lag", "billing").stderr == ""

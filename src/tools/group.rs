@@ -181,6 +181,14 @@ impl Seek {
         position::check_is_no_time(self.to, plan.iter().map(|row| row.end))?;
         self.warn_if_out_of_range(&plan);
 
+        // A skip has nothing to count from in a partition without an offset.
+        if self.topics.is_empty() && matches!(self.to, Target::Position(_)) {
+            let omissions = reset::omissions(admin, &self.name, &reset::partitions_of(&plan)).await;
+            if let Some(line) = omissions.or_fail(&what)? {
+                output::warn(&format!("{line} with --topic"));
+            }
+        }
+
         if !self.dry_run {
             reset::execute(admin, &group, &plan).await.or_fail(&what)?;
         }

@@ -36,7 +36,7 @@ pub enum Rule {
 pub struct PartitionLag {
     pub index: i32,
     pub progress: Progress,
-    /// The log start offset. It is looked up only without a commit.
+    /// The log start offset. With a commit, it may not be looked up.
     pub start: Option<i64>,
     /// The high watermark. `None` if no leader gave it.
     pub end: Option<i64>,
@@ -51,6 +51,9 @@ pub struct GroupLag {
     pub group: Group,
     /// Each partition that is assigned to a member, or has an offset. In the order of the indexes, and never empty.
     topics: BTreeMap<Text, Vec<PartitionLag>>,
+    /// Names the other partitions of these topics that may have records. They are not counted,
+    /// because the group may never read them.
+    pub omissions: Option<String>,
 }
 
 /// By the name of the group.
@@ -100,7 +103,7 @@ impl GroupLag {
                 is_same
             });
         }
-        GroupLag { group, topics }
+        GroupLag { group, topics, omissions: None }
     }
 
     /// The leader of a classic group may assign anything. The partitions of a topic that the
@@ -240,15 +243,30 @@ async fn measure(admin: &Admin, mut groups: Vec<&mut GroupLag>) -> Result<(), Er
         group.drop_absent(&known);
     }
 
-    let uncommitted = ids_of(&groups, &known, |partition| partition.progress.offset.is_none());
+    let of_partly_read = ids_of_partly_read(&groups, &known);
+    let mut uncommitted = ids_of(&groups, &known, |partition| partition.progress.offset.is_none());
+    uncommitted.extend(of_partly_read.iter().cloned());
     let starts = offsets::find_among(admin, &uncommitted, EARLIEST, &known).await?;
-    let all = ids_of(&groups, &known, |_| true);
+
+    let mut all = ids_of(&groups, &known, |_| true);
+    all.extend(of_partly_read.iter().cloned());
     let ends = offsets::find_among(admin, &all, LATEST, &known).await?;
+
+    let mut with_records = BTreeMap::<&str, Vec<i32>>::new();
+    for id @ (topic, index) in &of_partly_read {
+        let is_empty =
+            starts.offsets.get(id).is_some_and(|start| ends.offsets.get(id) == Some(start));
+        if !is_empty {
+            with_records.entry(topic).or_default().push(*index);
+        }
+    }
 
     let starts_by_topic = by_topic(&starts.offsets);
     let ends_by_topic = by_topic(&ends.offsets);
-    for GroupLag { group, topics } in groups {
+    for GroupLag { group, topics, omissions } in groups {
         topics.retain(|topic, _| !ends.deleted.contains(topic.as_str()));
+        *omissions = omissions_of(topics, &with_records);
+
         for (topic, partitions) in topics {
             let starts = starts_by_topic.get(topic.as_str());
             let ends = ends_by_topic.get(topic.as_str());
@@ -267,6 +285,55 @@ async fn measure(admin: &Admin, mut groups: Vec<&mut GroupLag>) -> Result<(), Er
         }
     }
     Ok(())
+}
+
+/// All partitions of the topics in which some group lacks a row.
+fn ids_of_partly_read(
+    groups: &[&mut GroupLag],
+    known: &[MetadataResponseTopic],
+) -> BTreeSet<PartitionId> {
+    let mut counts = BTreeMap::<&str, usize>::new();
+    for (topic, rows) in groups.iter().flat_map(|group| &group.topics) {
+        let count = find_topic(known, topic).map_or(0, |found| found.partitions.len());
+        if rows.len() < count {
+            counts.insert(topic, count);
+        }
+    }
+
+    let mut ids = BTreeSet::new();
+    for (topic, count) in counts {
+        ids.extend((0..count as i32).map(|index| (topic.to_owned(), index)));
+    }
+    ids
+}
+
+/// Names the partitions of `with_records` that have no row. The work follows the rows, because many
+/// groups may each read one partition of a large topic.
+fn omissions_of(
+    topics: &BTreeMap<Text, Vec<PartitionLag>>,
+    with_records: &BTreeMap<&str, Vec<i32>>,
+) -> Option<String> {
+    let indexes_of = |topic: &str| with_records.get(topic).map_or(&[][..], Vec::as_slice);
+
+    let mut count = 0;
+    for (topic, rows) in topics {
+        let indexes = indexes_of(topic);
+        let included = rows.iter().filter(|row| indexes.binary_search(&row.index).is_ok());
+        count += indexes.len() - included.count();
+    }
+
+    let names = topics.iter().flat_map(|(topic, rows)| {
+        let has_row = move |index: &i32| rows.binary_search_by_key(index, |row| row.index).is_ok();
+        let omitted = indexes_of(topic).iter().filter(move |index| !has_row(index));
+        omitted.map(move |index| format!("{topic}-{index}"))
+    });
+    (count > 0).then(|| {
+        format!(
+            "the lag leaves out the records in {} without a committed offset or a member: {}",
+            plural(count, "partition"),
+            examples(names)
+        )
+    })
 }
 
 fn topic_names(groups: &[&mut GroupLag]) -> Vec<String> {

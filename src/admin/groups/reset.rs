@@ -10,10 +10,11 @@ use super::progress::GroupProgress;
 use super::{Kind, progress};
 use crate::client::fetch::LATEST;
 use crate::client::offsets::Position;
-use crate::cluster::PartitionId;
+use crate::cluster::{self, Partition, PartitionId};
 use crate::offsets::{self, Offsets, Target};
 use crate::protocol::error::ErrorCode;
 use crate::types::cold::ColdCollect;
+use crate::words::{examples, plural};
 use crate::{Admin, Error};
 
 #[derive(Debug, Serialize)]
@@ -83,6 +84,32 @@ async fn skipped(
         *offset = committed.max(*offset).saturating_add_unsigned(count).min(ends[id]);
     }
     Ok(offsets)
+}
+
+/// A warning if the topics of `included` have further partitions. A reset of all committed offsets
+/// leaves those out, and the group may then read them from their start.
+pub async fn omissions(
+    admin: &Admin,
+    group: &str,
+    included: &BTreeSet<PartitionId>,
+) -> Result<Option<String>, Error> {
+    let mut topics = Vec::from_iter(included.iter().map(|(topic, _)| topic.clone()));
+    topics.dedup();
+
+    let mut omitted = cluster::partitions(admin, Some(&topics)).await?;
+    omitted.retain(|partition| !included.contains(&partition.id()));
+    Ok((!omitted.is_empty()).then(|| {
+        format!(
+            "group '{group}' has no committed offset in {} of its topics, so the reset leaves out \
+             {}. To reset all partitions, name the topic",
+            plural(omitted.len(), "partition"),
+            examples(omitted.iter().map(Partition::name))
+        )
+    }))
+}
+
+pub fn partitions_of(plan: &[NewOffset]) -> BTreeSet<PartitionId> {
+    plan.iter().map(|row| (row.topic.clone(), row.partition)).cold_collect()
 }
 
 pub async fn execute(admin: &Admin, group: &Group, plan: &[NewOffset]) -> Result<(), Error> {

@@ -178,18 +178,23 @@ pub(super) async fn reset(
     }
 
     let ids = form.partitions(cluster).await?;
+    let is_of_all_offsets = ids.is_none();
     let plan = reset::plan(&admin, &group, ids, to).await?;
     let end_max = plan.iter().map(|row| row.end).max().unwrap_or(0);
     if let Some(line) = to.mistaken_time(end_max, admin.wall_ms()) {
         return Err(Problem::invalid(&line));
     }
 
+    let mut warnings = Vec::new();
+    if is_of_all_offsets {
+        warnings.extend(reset::omissions(&admin, &form.group, &reset::partitions_of(&plan)).await?);
+    }
     if commits {
         reset::execute(&admin, &group, &plan).await?;
     }
 
     let rows = plan.into_iter().map(|offset| ResetRow { lag: offset.end - offset.to, offset });
-    Paging::default().page(rows.collect(), Vec::new())
+    Paging::default().page(rows.collect(), warnings)
 }
 
 impl Reset {

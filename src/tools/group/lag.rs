@@ -61,6 +61,9 @@ fn print(output: &mut Printer, groups: &[GroupLag], is_watched: bool) -> Result<
         output.text(&format!("{}{}", if at > 0 { "\n" } else { "" }, headline(group)))?;
         let rows = rows_of(group);
         output.rows(&["topic", "partition", "committed", "end", "lag", "member"], &rows)?;
+        if let Some(line) = &group.omissions {
+            output::warn(&format!("group '{}': {line}", group.group.name));
+        }
         if let Some(row) = rows.iter().find(|row| row.end.is_none()) {
             let (topic, partition) = (&row.topic, row.partition);
             output::warn(&format!("no leader gave the end offset of {topic}-{partition}"));

@@ -87,6 +87,7 @@ pub(in crate::console) async fn describe(
     let mut page = paging.page(rows, Vec::new())?;
     add_ages(cluster, &mut page.items).await?;
     page.warnings = cluster.warnings();
+    page.warnings.extend(measured.omissions.clone());
 
     Ok(Details {
         kind: measured.group.kind,

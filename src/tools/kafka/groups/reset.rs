@@ -238,7 +238,11 @@ impl Plan {
             return Ok(file[group].keys().cloned().cold_collect());
         }
         if self.selections.is_empty() {
-            return Ok(commits.keys().cloned().cold_collect());
+            let keys = commits.keys().cloned().cold_collect();
+            if let Some(line) = reset::omissions(admin, group, &keys).await? {
+                output::warn(&format!("{line} with --topic"));
+            }
+            return Ok(keys);
         }
         let mut keys = BTreeSet::new();
         for selection in &self.selections {
