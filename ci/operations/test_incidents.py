@@ -90,3 +90,14 @@ def test_a_reset_and_the_lag_name_the_partitions_that_they_leave_out(node):
 
     assert ottla(node, "group", "seek", "billing", "--topic", "orders", "--to", "end").stderr == ""
     assert ottla(node, "group", "lag", "billing").stderr == ""
+
+
+def test_the_lag_is_shown_in_time(node):
+    ottla(node.start(), "topic", "create", "orders", "-p", 2)
+    for hours in (5, 3):
+        assert produce(node, "orders", batches.batch(timestamp=int(time.time() - hours * 3600) * 1000)) == 0
+    ottla(node, "group", "seek", "billing", "--topic", "orders", "--to", 1)
+
+    lags = rows(node, "group", "lag", "billing", "--time")
+    assert [(row["behind"], row["lag_ms"] // 3_600_000) for row in lags] == [("3h", 3), ("0s", 0)]
+    assert "lag_ms" not in rows(node, "group", "lag", "billing")[0]

@@ -15,7 +15,7 @@
 //! # The way through the files
 //!
 //! 1. [`Admin`], in this file, sends requests: once, with retries, or to many brokers side by side.
-//! 2. `cluster`, `coordinators`, `offsets` and `disks` find the facts that most operations need.
+//! 2. `cluster`, `coordinators`, `offsets`, `logs` and `disks` find the facts that most operations need.
 //! 3. Each kind of resource has a file: `topics`, `options`, `groups`, `queues`, `transactions`,
 //!    `acls`, `users`, `quotas` and `schemas`.
 //! 4. `reassignment` plans and carries out moves of replicas, and `voters` changes the quorum.
@@ -59,6 +59,7 @@ pub mod coordinators;
 pub mod disks;
 pub mod groups;
 pub mod health;
+mod logs;
 pub mod mirror;
 pub mod offsets;
 pub mod options;

@@ -1,15 +1,15 @@
 //! Share groups as work queues: how many records wait, are locked, delayed or dead, and how old the first one is.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 
 use serde::Serialize;
 
 use self::letters::Letters;
-use self::logs::Logs;
 use super::cluster::PartitionId;
 use super::groups::progress::{self, GroupProgress, Progress};
 use super::groups::{Kind, description};
+use super::logs::Logs;
 use super::{Admin, Error, check};
 use crate::client::CallError;
 use crate::protocol::messages::envelope_request::EnvelopeRequest;
@@ -19,7 +19,6 @@ use crate::types::Instant;
 use crate::types::cold::ColdCollect;
 
 pub mod letters;
-mod logs;
 
 /// A share group, as its coordinator knows it.
 pub struct Queue {
@@ -211,12 +210,7 @@ async fn oldest_time(
     let has_unfinished = unfinished(progress, &log) > Some(0);
     let Some(start) = progress.offset.filter(|_| has_unfinished) else { return Ok(None) };
 
-    let mut time_ms = None;
-    logs.read(id, start.max(log.start)..log.end, &mut |first| {
-        time_ms = Some(first.timestamp_ms);
-        Ok(ControlFlow::Break(()))
-    })
-    .await?;
+    let time_ms = logs.first_timestamp_ms(id, start.max(log.start)..log.end).await?;
     Ok(time_ms.filter(|ms| *ms >= 0))
 }
 

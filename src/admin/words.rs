@@ -20,3 +20,13 @@ pub fn examples(names: impl IntoIterator<Item = String>) -> String {
     }
     shown.join(", ")
 }
+
+/// In the largest unit of which it has two: `90s`, `7m`.
+pub fn age(ms: u64) -> String {
+    match ms / 1000 {
+        seconds @ ..120 => format!("{seconds}s"),
+        seconds @ 120..7200 => format!("{}m", seconds / 60),
+        seconds @ 7200..172_800 => format!("{}h", seconds / 3600),
+        seconds => format!("{}d", seconds / 86_400),
+    }
+}

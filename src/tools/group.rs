@@ -37,6 +37,7 @@ const LAG_EXAMPLES: &str = "\
 Examples:
   ottla group lag                       all groups
   ottla group lag billing --watch 5s
+  ottla group lag billing --time        also how old its first unread records are
 
 Lag is the high watermark minus the committed offset. In a partition without a committed offset, it is the
 high watermark minus the log start offset. For a share group, COMMITTED is its start offset, and lag counts
@@ -79,6 +80,9 @@ enum Command {
         #[arg(short, long, value_name = "INTERVAL", value_parser = duration)]
         #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "1s")]
         watch: Option<Duration>,
+        /// Also show the age of the first unread record; this reads one record of each partition with lag
+        #[arg(long)]
+        time: bool,
     },
     /// Reset the offsets of a group that has no active members
     #[command(visible_alias = "reset-offsets")]
@@ -133,7 +137,9 @@ pub async fn run(session: Session, arguments: Arguments) -> Result<(), Failure> 
     match arguments.command {
         Command::List => list(session).await,
         Command::Describe { names } => description::run(session, &names).await,
-        Command::Lag { names, watch } => lag::run(session, &names, watch).await,
+        Command::Lag { names, watch, time } => {
+            lag::run(session, &names, lag::View { watch, has_times: time }).await
+        }
         Command::Seek(seek) => seek.run(session).await,
         Command::Delete { names, caution } => delete(session, &names, caution).await,
         Command::DeleteOffsets(arguments) => arguments.run(session).await,

@@ -8,6 +8,7 @@ use super::{Kind, Listed};
 use crate::client::fetch::{EARLIEST, LATEST};
 use crate::cluster::{self, PartitionId};
 use crate::env::erased::Boxed;
+use crate::logs::Logs;
 use crate::mirror::groups::OWN_GROUP;
 use crate::offsets::Offsets;
 use crate::protocol::error::ErrorCode;
@@ -42,6 +43,8 @@ pub struct PartitionLag {
     pub end: Option<i64>,
     /// By `Rule::Unread`. `None` if it is unknown.
     pub lag: Option<i64>,
+    /// The age of the first unread record, after `add_times`. `None` if it is unknown.
+    pub lag_ms: Option<i64>,
     /// An index into the members of the group.
     owner: Option<usize>,
 }
@@ -178,6 +181,28 @@ pub async fn of_groups(
     }
     measure(admin, groups).await?;
     Ok(lags)
+}
+
+/// Reads the first unread record of each partition. After an error the later ones stay unknown.
+pub async fn add_times(admin: &Admin, measured: &mut GroupLag) -> Result<(), Error> {
+    let mut logs = Logs::open(admin, &measured.topics(), None).await?;
+
+    for (topic, partitions) in &mut measured.topics {
+        for partition in partitions.iter_mut().filter(|partition| partition.lag.is_some()) {
+            let id = (topic.to_string(), partition.index);
+            let log = logs.range(&id)?;
+            let next = partition.progress.offset.map_or(log.start, |next| next.max(log.start));
+            let unread = next..partition.end.unwrap_or(log.end).min(log.end);
+
+            partition.lag_ms = match logs.first_timestamp_ms(&id, unread).await? {
+                None => Some(0),
+                // The record has no timestamp.
+                Some(..0) => None,
+                Some(timestamp_ms) => Some((admin.wall_ms() - timestamp_ms).max(0)),
+            };
+        }
+    }
+    Ok(())
 }
 
 /// Names the groups whose lag is unknown, if there are any.

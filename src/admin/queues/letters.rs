@@ -7,10 +7,10 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use super::Queue;
-use super::logs::Logs;
 use crate::client::queue::journal::Journal;
 use crate::client::queue::letters::DeadLetter;
 use crate::cluster::PartitionId;
+use crate::logs::Logs;
 use crate::options::{self, Resource};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::queue::header;

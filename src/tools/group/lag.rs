@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ottla_admin::Admin;
 use ottla_admin::groups::lag::{self, GroupLag};
+use ottla_admin::words::age;
 use serde::Serialize;
 
 use super::list_groups;
@@ -29,16 +30,29 @@ struct Lag<'a> {
     lag: Option<i64>,
     member: Option<&'a str>,
     group: &'a str,
+    #[serde(flatten)]
+    time: Option<Time>,
 }
 
-pub async fn run(
-    mut session: Session,
-    names: &[String],
-    watch: Option<Duration>,
-) -> Result<(), Failure> {
+/// The age of the first unread record. `None` if it is unknown.
+#[derive(Serialize)]
+struct Time {
+    lag_ms: Option<i64>,
+    /// `lag_ms` for people.
+    behind: Option<String>,
+}
+
+#[derive(Clone, Copy)]
+pub struct View {
+    pub watch: Option<Duration>,
+    pub has_times: bool,
+}
+
+pub async fn run(mut session: Session, names: &[String], view: View) -> Result<(), Failure> {
+    let watch = view.watch;
     loop {
         let mut measuring = pin!(measure_all(&session.admin, names));
-        let (groups, tally) = tokio::select! {
+        let (mut groups, mut tally) = tokio::select! {
             biased;
             measured = &mut measuring => measured?,
             () = session.admin.sleep(STALE_AFTER), if watch.is_some() => {
@@ -46,21 +60,29 @@ pub async fn run(
                 measuring.await?
             }
         };
+        for group in groups.iter_mut().filter(|_| view.has_times) {
+            let what = format!("lag of group '{}' in time unknown", group.group.name);
+            tally.add(lag::add_times(&session.admin, group).await.or_fail(&what));
+        }
+
         if watch.is_some() && (!groups.is_empty() || names.is_empty()) {
             session.output.clear()?;
         }
-        print(&mut session.output, &groups, watch.is_some())?;
+        print(&mut session.output, &groups, view)?;
         tally.finish()?;
         let Some(interval) = watch else { return Ok(()) };
         session.admin.sleep(interval).await;
     }
 }
 
-fn print(output: &mut Printer, groups: &[GroupLag], is_watched: bool) -> Result<(), Failure> {
+fn print(output: &mut Printer, groups: &[GroupLag], view: View) -> Result<(), Failure> {
+    let mut columns = vec!["topic", "partition", "committed", "end", "lag", "behind", "member"];
+    columns.retain(|column| view.has_times || *column != "behind");
+
     for (at, group) in groups.iter().enumerate() {
         output.text(&format!("{}{}", if at > 0 { "\n" } else { "" }, headline(group)))?;
-        let rows = rows_of(group);
-        output.rows(&["topic", "partition", "committed", "end", "lag", "member"], &rows)?;
+        let rows = rows_of(group, view);
+        output.rows(&columns, &rows)?;
         if let Some(line) = &group.omissions {
             output::warn(&format!("group '{}': {line}", group.group.name));
         }
@@ -70,14 +92,14 @@ fn print(output: &mut Printer, groups: &[GroupLag], is_watched: bool) -> Result<
         }
     }
     // The top of a long table scrolls off the screen.
-    if is_watched && output.is_screen() {
+    if view.watch.is_some() && output.is_screen() {
         output.text("")?;
         groups.iter().try_for_each(|group| output.text(&headline(group)))?;
     }
     Ok(())
 }
 
-fn rows_of(measured: &GroupLag) -> Vec<Lag<'_>> {
+fn rows_of(measured: &GroupLag, view: View) -> Vec<Lag<'_>> {
     let rows = measured.partitions().map(|(topic, partition)| Lag {
         topic,
         partition: partition.index,
@@ -86,6 +108,10 @@ fn rows_of(measured: &GroupLag) -> Vec<Lag<'_>> {
         lag: partition.lag,
         member: measured.owner(partition).map(|member| member.id.as_str()),
         group: &measured.group.name,
+        time: view.has_times.then(|| Time {
+            lag_ms: partition.lag_ms,
+            behind: partition.lag_ms.map(|lag_ms| age(lag_ms.unsigned_abs())),
+        }),
     });
     rows.collect()
 }

@@ -3,6 +3,7 @@
 use ottla_admin::Admin;
 use ottla_admin::groups::Kind;
 use ottla_admin::queues::{self, Counts, PartitionStatus};
+use ottla_admin::words::age;
 use serde::Serialize;
 
 use crate::failure::Failure;
@@ -83,14 +84,4 @@ async fn measure(admin: &Admin, group: &str, tally: &mut Tally) -> Result<GroupR
         oldest: queue.counts.oldest_ms.map(age),
         partitions: queue.partitions.into_iter().map(row).collect(),
     })
-}
-
-/// In the largest unit of which it has two.
-fn age(ms: u64) -> String {
-    match ms / 1000 {
-        seconds @ ..120 => format!("{seconds}s"),
-        seconds @ 120..7200 => format!("{}m", seconds / 60),
-        seconds @ 7200..172_800 => format!("{}h", seconds / 3600),
-        seconds => format!("{}d", seconds / 86_400),
-    }
 }

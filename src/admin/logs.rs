@@ -84,6 +84,21 @@ impl<'a> Logs<'a> {
         Ok(())
     }
 
+    /// `None` if `wanted` has no record, but at most the markers of transactions.
+    pub async fn first_timestamp_ms(
+        &mut self,
+        id: &PartitionId,
+        wanted: Range<i64>,
+    ) -> Result<Option<i64>, Error> {
+        let mut timestamp_ms = None;
+        self.read(id, wanted, &mut |first| {
+            timestamp_ms = Some(first.timestamp_ms);
+            Ok(ControlFlow::Break(()))
+        })
+        .await?;
+        Ok(timestamp_ms)
+    }
+
     fn visit_batch(
         &self,
         (topic, index): &PartitionId,
