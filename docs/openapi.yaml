@@ -654,7 +654,7 @@ components:
                 type: array
                 items:
                   type: object
-                  required: [name, members, topics, waiting, locked, delayed, dead, oldest_ms]
+                  required: [name, members, topics, waiting, locked, delayed, dead, unwritten, oldest_ms]
                   properties:
                     name: *string
                     members: *maybeInteger
@@ -663,6 +663,7 @@ components:
                     locked: *maybeInteger
                     delayed: *maybeInteger
                     dead: *maybeInteger
+                    unwritten: *maybeInteger
                     oldest_ms: *maybeInteger
     Queue:
       description: With the newest 50 dead letters that are not sent back
@@ -670,7 +671,7 @@ components:
         application/json:
           schema:
             type: object
-            required: [name, members, topics, warnings, waiting, locked, delayed, dead, oldest_ms, partitions, letters]
+            required: [name, members, topics, warnings, waiting, locked, delayed, dead, unwritten, oldest_ms, partitions, letters]
             properties:
               name: *string
               members: *integer
@@ -680,6 +681,7 @@ components:
               locked: *maybeInteger
               delayed: *maybeInteger
               dead: *maybeInteger
+              unwritten: *maybeInteger
               oldest_ms: *maybeInteger
               partitions:
                 allOf: *paged
@@ -690,7 +692,7 @@ components:
                     type: array
                     items:
                       type: object
-                      required: [topic, partition, waiting, locked, delayed, dead, oldest_ms]
+                      required: [topic, partition, waiting, locked, delayed, dead, unwritten, oldest_ms]
                       properties:
                         topic: *string
                         partition: *integer
@@ -698,6 +700,7 @@ components:
                         locked: *maybeInteger
                         delayed: *maybeInteger
                         dead: *maybeInteger
+                        unwritten: *maybeInteger
                         oldest_ms: *maybeInteger
               letters:
                 type: [object, "null"]

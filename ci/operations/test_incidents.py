@@ -5,6 +5,7 @@ import time
 import batches
 import brokers
 import pytest
+import shares
 from clusters import Cluster, ask, wait_until
 from commands import ottla, ottla_json, rows
 
@@ -101,3 +102,29 @@ def test_the_lag_is_shown_in_time(node):
     lags = rows(node, "group", "lag", "billing", "--time")
     assert [(row["behind"], row["lag_ms"] // 3_600_000) for row in lags] == [("3h", 3), ("0s", 0)]
     assert "lag_ms" not in rows(node, "group", "lag", "billing")[0]
+
+
+def test_a_queue_that_cannot_write_its_dead_letters_says_why(node):
+    topic_id = shares.create_topic(node.start(), "jobs")
+    set_topic = ["config", "set", "--group", "packers"]
+    assert "must begin with 'dlq.'" in ottla(node, *set_topic, "errors.deadletterqueue.topic.name=dead").stderr
+    assert "'dlq.jobs' does not exist" in ottla(node, *set_topic, "errors.deadletterqueue.topic.name=dlq.jobs").stderr
+
+    ottla(node, "topic", "create", "dlq.jobs")
+    shares.reset(node, "packers", "jobs")
+    shares.produce(node, "jobs", 1)
+    member = shares.Member(node, "packers", topic_id)
+    wait_until(lambda: shares.acquired(member.fetch()))
+    member.acknowledge((0, 0, shares.REJECT))
+
+    def counts():
+        queue = ottla_json(node, "queue")
+        return queue["dead"], queue["unwritten"]
+
+    wait_until(lambda: counts() == (0, 1))
+    for command in (["list"], ["describe", "packers"], ["redrive", "packers"]):
+        assert "'dlq.jobs' needs errors.deadletterqueue.group.enable=true" in ottla(node, "queue", *command).stderr
+
+    ottla(node, "config", "set", "--topic", "dlq.jobs", "errors.deadletterqueue.group.enable=true")
+    wait_until(lambda: counts() == (1, 0))
+    assert ottla(node, "queue").stderr == ""

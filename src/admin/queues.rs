@@ -35,6 +35,8 @@ pub struct Status {
     /// `None` if their topic is unknown.
     pub letters: Option<Letters>,
     pub gaps: Vec<Gap>,
+    /// Why the queue stands still, if its dead letters cannot be written.
+    pub standstill: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -51,6 +53,8 @@ pub struct Counts {
     pub locked: Option<u64>,
     pub delayed: Option<u64>,
     pub dead: Option<u64>,
+    /// The records that were given up, and wait for their dead letter.
+    pub unwritten: Option<u64>,
     /// Also `None` if no record is unfinished.
     pub oldest_ms: Option<u64>,
 }
@@ -125,9 +129,7 @@ pub async fn measure(
 
     let letters = survey.letters(&queue, deadline).await;
     for (row, id) in partitions.iter_mut().zip(queue.progress.keys()) {
-        let written = letters.as_ref().and_then(|letters| letters.count(id));
-        row.counts.dead =
-            row.counts.dead.zip(written).map(|(awaiting, written)| awaiting + written);
+        row.counts.dead = letters.as_ref().and_then(|letters| letters.count(id));
     }
 
     let mut counts = Counts::total(&partitions);
@@ -138,7 +140,15 @@ pub async fn measure(
         let refusal = Error::NotAllowed("its totals need Describe on all of them".to_owned());
         counts = survey.known("some of its topics", Err(refusal)).unwrap_or_default();
     }
-    Ok(Status { members: queue.members, topics, counts, partitions, letters, gaps: survey.gaps })
+
+    let is_waiting = partitions.iter().any(|row| row.counts.unwritten > Some(0));
+    let mut standstill = None;
+    if let Some(topic) = letters.as_ref().and_then(Letters::topic).filter(|_| is_waiting) {
+        standstill = letters::obstacle(admin, name, topic).await;
+    }
+
+    let gaps = survey.gaps;
+    Ok(Status { members: queue.members, topics, counts, partitions, letters, gaps, standstill })
 }
 
 impl Survey<'_> {
@@ -222,7 +232,8 @@ impl Counts {
                 .map(|all| all.saturating_sub(held.locked + held.delayed + held.awaiting_letter)),
             locked: Some(held.locked),
             delayed: Some(held.delayed),
-            dead: Some(held.awaiting_letter),
+            dead: None,
+            unwritten: Some(held.awaiting_letter),
             oldest_ms: None,
         }
     }
@@ -235,6 +246,7 @@ impl Counts {
             locked: sum(|counts| counts.locked),
             delayed: sum(|counts| counts.delayed),
             dead: sum(|counts| counts.dead),
+            unwritten: sum(|counts| counts.unwritten),
             oldest_ms: rows.iter().filter_map(|row| row.counts.oldest_ms).max(),
         }
     }

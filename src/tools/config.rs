@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use clap::{Args, Subcommand};
 use ottla_admin::options::effect::{TopicChange, questions_about_defaults};
 use ottla_admin::options::{self, Resource, Source};
+use ottla_admin::queues::letters;
 use ottla_config::config::broker::BROKER_OPTIONS;
 use ottla_config::config::group::GROUP_OPTIONS;
 use ottla_config::config::option::find;
@@ -17,6 +18,7 @@ use serde::Serialize;
 
 use super::escape::quoted;
 use super::failure::Failure;
+use super::output;
 use super::refusal::OrFail;
 use super::session::{Caution, Flags, Session};
 
@@ -257,7 +259,16 @@ async fn change(
         let questions = questions_about_defaults(&changes.0);
         session.confirm(&questions.join(" "), caution.yes || questions.is_empty())?;
     }
-    alter(&mut session, resource, changes, caution.dry_run).await
+    alter(&mut session, resource, changes, caution.dry_run).await?;
+
+    if let Resource::Group(group) = resource
+        && let Some(Some(topic)) = changes.0.get(letters::TOPIC_OPTION)
+        && !topic.trim().is_empty()
+        && let Some(line) = letters::obstacle(&session.admin, group, topic.trim()).await
+    {
+        output::warn(&line);
+    }
+    Ok(())
 }
 
 /// Asks only on a terminal: a script has named the change itself, and must keep working without `--yes`.

@@ -19,8 +19,9 @@ Columns:
   WAITING   records that no member has at the moment
   LOCKED    records that members hold
   DELAYED   records that wait for their retry (share.retry.backoff.ms)
-  DEAD      dead letters that have not been sent back, and those that are still to be written
-  OLDEST    the age of the first record that is not finished, by its timestamp";
+  DEAD      dead letters that have not been sent back
+  OLDEST    the age of the first record that is not finished, by its timestamp
+  UNWRITTEN records that were given up, and wait for their dead letter; shown only if there are some";
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = EXAMPLES)]

@@ -9,18 +9,21 @@ use serde::Serialize;
 use super::Queue;
 use crate::client::queue::journal::Journal;
 use crate::client::queue::letters::DeadLetter;
-use crate::cluster::PartitionId;
+use crate::cluster::{self, PartitionId};
 use crate::logs::Logs;
-use crate::options::{self, Resource};
+use crate::options::{self, Resource, Setting};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::queue::header;
 use crate::protocol::records::record::{Header, Record};
 use crate::security::acl::{AclFilter, ResourceType};
 use crate::types::Instant;
 use crate::types::cold::ColdCollect;
-use crate::{Admin, Error, acls};
+use crate::{Admin, Error, acls, only};
 
-const TOPIC_OPTION: &str = "errors.deadletterqueue.topic.name";
+pub const TOPIC_OPTION: &str = "errors.deadletterqueue.topic.name";
+const ENABLING_OPTION: &str = "errors.deadletterqueue.group.enable";
+const PREFIX_OPTION: &str = "errors.deadletterqueue.topic.name.prefix";
+const CREATING_OPTION: &str = "errors.deadletterqueue.auto.create.topics.enable";
 const NEWEST_MAX: usize = 50;
 const REASON_BYTES_MAX: usize = 512;
 /// The memory that the journal keeps for each byte of an entry.
@@ -60,6 +63,42 @@ pub async fn topic_of(admin: &Admin, group: &str) -> Result<Option<String>, Erro
     Ok(name.map(|name| name.trim().to_owned()).filter(|name| !name.is_empty()))
 }
 
+/// Why brokers write no dead letters of `group` to `topic`, as far as the user may see.
+pub async fn obstacle(admin: &Admin, group: &str, topic: &str) -> Option<String> {
+    let of_broker = broker_options(admin).await.unwrap_or_default();
+    let value_of = |settings: &[Setting], name: &str| {
+        settings.iter().find(|setting| setting.name == name)?.value.clone()
+    };
+
+    let prefix = value_of(&of_broker, PREFIX_OPTION).unwrap_or_default();
+    let creates_topic = value_of(&of_broker, CREATING_OPTION).is_some_and(|value| value == "true");
+    let resource = Resource::Topic(topic.to_owned());
+
+    let cause = match options::describe(admin, &resource, Some(&[ENABLING_OPTION])).await {
+        _ if !topic.starts_with(&prefix) => {
+            format!("must begin with '{prefix}' ({PREFIX_OPTION})")
+        }
+        Err(error) if error.is(ErrorCode::UnknownTopicOrPartition) && !creates_topic => {
+            format!("does not exist. Create it with {ENABLING_OPTION}=true")
+        }
+        Ok(settings)
+            if value_of(&settings, ENABLING_OPTION).is_some_and(|value| value != "true") =>
+        {
+            format!("needs {ENABLING_OPTION}=true")
+        }
+        _ => return None,
+    };
+    Some(format!(
+        "queue '{group:.255}' stands still at a record that it gives up, because its dead-letter \
+         topic '{topic}' {cause}"
+    ))
+}
+
+async fn broker_options(admin: &Admin) -> Result<Vec<Setting>, Error> {
+    let broker = Resource::Broker(only(cluster::active_ids(admin).await?)?);
+    options::describe(admin, &broker, Some(&[PREFIX_OPTION, CREATING_OPTION])).await
+}
+
 /// The topics that a redrive may write to although its operator has named none: those of the
 /// queue, in a cluster where every user may write to them anyway.
 ///
@@ -96,6 +135,10 @@ impl Letters {
     pub(super) fn new(topic: Option<String>, queue: &Queue) -> Letters {
         let counts = queue.progress.keys().map(|id| (id.clone(), 0)).cold_collect();
         Letters { topic, is_complete: false, newest: Vec::new(), counts, others: 0 }
+    }
+
+    pub(super) fn topic(&self) -> Option<&str> {
+        self.topic.as_deref()
     }
 
     pub(super) fn count(&self, id: &PartitionId) -> Option<u64> {

@@ -84,7 +84,7 @@ pub(super) async fn describe(
         },
         partitions: paging.page(status.partitions, Vec::new())?,
         letters: status.letters,
-        warnings: warnings_of(status.gaps),
+        warnings: status.standstill.into_iter().chain(warnings_of(status.gaps)).collect(),
     })
 }
 
@@ -108,6 +108,7 @@ async fn measure(cluster: &Cluster, rows: &mut [QueueRow]) -> Outcome<Vec<String
     let deadline = Some(cluster.backend.now().after(READING_TIME_MAX));
 
     let mut gaps = Vec::new();
+    let mut standstills = Vec::new();
     for rows in rows.chunks_mut(QUEUES_AT_ONCE) {
         let admin = cluster.for_part().admin();
         let mut calls: Vec<Boxed<'_, _>> = Vec::new();
@@ -126,6 +127,8 @@ async fn measure(cluster: &Cluster, rows: &mut [QueueRow]) -> Outcome<Vec<String
                     row.topics = status.topics;
                     row.counts = status.counts;
                     gaps.extend(status.gaps);
+                    standstills.extend(status.standstill);
+                    standstills.truncate(WARNINGS_MAX);
                 }
                 Err(error) => {
                     gaps.push(Gap { what: format!("queue '{}' is not counted", row.name), error })
@@ -133,7 +136,7 @@ async fn measure(cluster: &Cluster, rows: &mut [QueueRow]) -> Outcome<Vec<String
             }
         }
     }
-    Ok(warnings_of(gaps))
+    Ok([standstills, warnings_of(gaps)].concat())
 }
 
 fn warnings_of(gaps: Vec<Gap>) -> Vec<String> {

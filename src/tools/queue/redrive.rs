@@ -122,6 +122,10 @@ pub async fn run(session: Session, arguments: &Arguments) -> Result<(), Failure>
     let topic =
         topic.ok_or_else(|| missing("the group has no errors.deadletterqueue.topic.name"))?;
 
+    if let Some(line) = letters::obstacle(&admin, group, &topic).await {
+        warn(&line);
+    }
+
     let topics = targets(&admin, arguments, &queue, &what).await?;
     let mut protected = Vec::new();
     for name in &topics {

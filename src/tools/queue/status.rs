@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use crate::failure::Failure;
 use crate::group::list_groups;
+use crate::output;
 use crate::refusal::{OrFail, Tally, not_done};
 use crate::session::Session;
 
@@ -41,7 +42,10 @@ pub async fn list(mut session: Session) -> Result<(), Failure> {
     let names = Vec::from_iter(queues.map(|group| group.name));
     let rows = measure_all(&session.admin, &names, &mut tally).await;
 
-    session.output.rows(&[&["group", "members"][..], &COUNTS, &["topics"]].concat(), &rows)?;
+    let unwritten = unwritten_column(rows.iter().map(|row| &row.counts));
+    session
+        .output
+        .rows(&[&["group", "members"][..], &COUNTS, &["topics"], unwritten].concat(), &rows)?;
     tally.finish()
 }
 
@@ -50,8 +54,16 @@ pub async fn describe(mut session: Session, names: &[String]) -> Result<(), Fail
     let groups = measure_all(&session.admin, names, &mut tally).await;
     let rows = Vec::from_iter(groups.into_iter().flat_map(|group| group.partitions));
 
-    session.output.rows(&[&["group", "topic", "partition"][..], &COUNTS].concat(), &rows)?;
+    let unwritten = unwritten_column(rows.iter().map(|row| &row.status.counts));
+    session
+        .output
+        .rows(&[&["group", "topic", "partition"][..], &COUNTS, unwritten].concat(), &rows)?;
     tally.finish()
+}
+
+/// A healthy queue has no such records, so its table has no such column.
+fn unwritten_column<'a>(mut counts: impl Iterator<Item = &'a Counts>) -> &'static [&'static str] {
+    if counts.any(|counts| counts.unwritten > Some(0)) { &["unwritten"] } else { &[] }
 }
 
 async fn measure_all(admin: &Admin, names: &[String], tally: &mut Tally) -> Vec<GroupRow> {
@@ -67,6 +79,9 @@ async fn measure(admin: &Admin, group: &str, tally: &mut Tally) -> Result<GroupR
     let queue = queues::measure(admin, group, None)
         .await
         .or_fail(&format!("queue '{group}' not described"))?;
+    if let Some(line) = &queue.standstill {
+        output::warn(line);
+    }
     for gap in queue.gaps {
         tally.add(Err(not_done(&gap.what, gap.error)));
     }
