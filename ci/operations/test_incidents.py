@@ -128,3 +128,17 @@ def test_a_queue_that_cannot_write_its_dead_letters_says_why(node):
     ottla(node, "config", "set", "--topic", "dlq.jobs", "errors.deadletterqueue.group.enable=true")
     wait_until(lambda: counts() == (1, 0))
     assert ottla(node, "queue").stderr == ""
+
+
+def test_a_new_retention_says_what_it_frees(node):
+    ottla(node.start(), "topic", "create", "orders", "-c", "retention.ms=-1")
+    for hours in (5, 3, 0):
+        assert produce(node, "orders", batches.batch([bytes(500_000)], timestamp=int(time.time() - hours * 3600) * 1000)) == 0
+
+    def note(*options):
+        return ottla(node, "config", "set", "--topic", "orders", *options, "--dry-run").stderr
+
+    assert note("retention.ms=1d", "retention.bytes=1GiB") == ""
+    assert note("retention.ms=2h", "cleanup.policy=compact") == ""
+    assert "at most 2 records" in note("retention.ms=2h")
+    assert "at most 441." in note("retention.bytes=1MiB") and "only one segment keeps it" in note("retention.bytes=1MiB")

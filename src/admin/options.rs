@@ -19,6 +19,7 @@ use crate::protocol::wire::Text;
 use crate::types::cold::ColdCollect;
 
 pub mod effect;
+pub mod freeing;
 
 const TOPICS_PER_REQUEST: usize = 500;
 

@@ -1,11 +1,14 @@
 //! `ottla config`: what `kafka-configs` does for topics, groups and brokers.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use ottla_admin::options::effect::{TopicChange, questions_about_defaults};
+use ottla_admin::options::freeing::{self, Excess};
 use ottla_admin::options::{self, Resource, Source};
 use ottla_admin::queues::letters;
+use ottla_admin::words::plural;
 use ottla_config::config::broker::BROKER_OPTIONS;
 use ottla_config::config::group::GROUP_OPTIONS;
 use ottla_config::config::option::find;
@@ -21,8 +24,11 @@ use super::failure::Failure;
 use super::output;
 use super::refusal::OrFail;
 use super::session::{Caution, Flags, Session};
+use super::table::size;
 
 pub mod offline;
+
+const EXCESS_WAIT_MAX: Duration = Duration::from_secs(1);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -259,7 +265,7 @@ async fn change(
         let questions = questions_about_defaults(&changes.0);
         session.confirm(&questions.join(" "), caution.yes || questions.is_empty())?;
     }
-    alter(&mut session, resource, changes, caution.dry_run).await?;
+    alter_and_explain(&mut session, resource, changes, caution.dry_run).await?;
 
     if let Resource::Group(group) = resource
         && let Some(Some(topic)) = changes.0.get(letters::TOPIC_OPTION)
@@ -292,6 +298,38 @@ pub async fn confirm(
         Err(error) => return Err(error).or_fail(&format!("topic '{topic}' not changed")),
     };
     session.confirm(&questions.join(" "), questions.is_empty())
+}
+
+/// As `alter`, and says what a new retention of a topic frees.
+pub async fn alter_and_explain(
+    session: &mut Session,
+    resource: &Resource,
+    changes: &Changes,
+    dry_run: bool,
+) -> Result<(), Failure> {
+    // The records are counted first, because the change deletes them. The note needs further
+    // rights and all leaders, and the change must not fail or wait long for it.
+    let mut excess = Excess::default();
+    if let Resource::Topic(topic) = resource {
+        let admin = session.admin.within(EXCESS_WAIT_MAX);
+        excess = freeing::excess(&admin, topic, &changes.0).await.unwrap_or_default();
+    }
+    alter(session, resource, changes, dry_run).await?;
+
+    if excess.bytes > 0 {
+        output::print_line(&format!(
+            "retention.bytes frees at most {} of each copy of the topic, in whole segments. A \
+             partition with only one segment keeps it: retention.ms or `ottla topic trim` frees that, too",
+            size(excess.bytes)
+        ));
+    }
+    if excess.records > 0 {
+        output::print_line(&format!(
+            "retention.ms deletes at most {} now. A segment goes when its newest record is that old",
+            plural(excess.records as usize, "record")
+        ));
+    }
+    Ok(())
 }
 
 pub async fn alter(

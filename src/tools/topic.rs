@@ -432,7 +432,8 @@ impl Alter {
         }
         if !changes.0.is_empty() {
             let topic = Resource::Topic(self.name.clone());
-            tally.add(config::alter(&mut session, &topic, &changes, self.dry_run).await);
+            tally
+                .add(config::alter_and_explain(&mut session, &topic, &changes, self.dry_run).await);
         }
         tally.finish()
     }
