@@ -142,3 +142,27 @@ def test_a_new_retention_says_what_it_frees(node):
     assert note("retention.ms=2h", "cleanup.policy=compact") == ""
     assert "at most 2 records" in note("retention.ms=2h")
     assert "at most 441." in note("retention.bytes=1MiB") and "only one segment keeps it" in note("retention.bytes=1MiB")
+
+
+def test_each_way_to_weaken_durability_warns_at_once(node, tmp_path):
+    never = 2**63 - 1
+    (tmp_path / "topics.toml").write_text(f"[topics.applied]\npartitions = 1\nconfig = {{ flush.messages = {never} }}\n")
+    ottla(node.start(), "topic", "create", "plain", "altered", "-c", "flush.messages=1")
+    assert "warnings" not in ottla_json(node, "cluster", "health")
+
+    for owner, command in {
+        "topic 'created'": ["topic", "create", "created", "-c", f"flush.messages={never}"],
+        "topic 'applied'": ["apply", "-f", tmp_path / "topics.toml"],
+        "topic 'altered'": ["topic", "alter", "altered", "-c", "unclean.leader.election.enable=TRUE"],
+        "all brokers": ["config", "set", "--all-brokers", "log.flush.interval.messages=1000"],
+    }.items():
+        assert f"(set for {owner}) weakens durability" in ottla(node, *command).stderr
+
+    wait_until(lambda: node.log.read_text().count("weakens durability") == 4)
+    warnings = ottla_json(node, "cluster", "health")["warnings"]
+    assert [line.split()[3] for line in warnings] == ["flush.messages", "log.flush.interval.messages", "unclean.leader.election.enable"]
+    assert "created" in warnings[0] and "applied" in warnings[0] and "plain" not in warnings[0]
+
+    ottla(node, "config", "set", "--topic", "created", "retention.ms=7d")
+    node.stop()
+    assert node.log.read_text().count("weakens durability") == 4

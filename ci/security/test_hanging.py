@@ -2,7 +2,7 @@
 
 import pytest
 from confluent_kafka import Producer
-from secure import ALL, ALTER, CLUSTER, DESCRIBE, PLAIN, SCRAM, TOPIC, TRANSACTION, acl
+from secure import ALL, ALTER, CLUSTER, DESCRIBE, DESCRIBE_CONFIGS, PLAIN, SCRAM, TOPIC, TRANSACTION, acl
 
 from .conftest import ottla, unique
 
@@ -51,4 +51,21 @@ def test_no_check_passes_in_silence_over_hidden_topics(one):
     refusal = ottla("cluster", "can-stop", 1, *operator, code=10).stdout
     assert "with no other replica" in refusal and "may not describe" in refusal and "hidden" not in refusal
     assert "not checked" not in ottla("cluster", "health", *operator).stdout
+    one.remove_acls(user)
+
+
+def test_a_warning_of_durability_names_no_hidden_topic(one):
+    user, topic = unique("operator"), unique("hidden")
+    one.add_user(user, "secret")
+    one.allow(acl(user, DESCRIBE, CLUSTER), acl(user, DESCRIBE_CONFIGS, TOPIC, "*"))
+    connection = ["-b", one.at("BOTH"), "--command-config"]
+    operator = [*connection, one.java_properties("SCRAM-SHA-512", f"{SCRAM} username={user} password=secret")]
+    admin = [*connection, one.java_properties("PLAIN", f"{PLAIN} username=admin password=admin-secret")]
+
+    ottla("topic", "create", topic, "-c", "flush.messages=2", *admin)
+    assert f"(set for topic {topic}) weakens durability" in ottla("cluster", "health", "--wait", *admin).stdout
+    warned = ottla("cluster", "health", "--wait", *operator).stdout
+    assert "(set for 1 that the user may not describe) weakens durability" in warned and topic not in warned
+
+    ottla("topic", "delete", topic, "--yes", *admin)
     one.remove_acls(user)

@@ -10,7 +10,7 @@ use self::trouble::{Kind, REPORT_KEY, Report, Trouble};
 use super::cluster::{self, Partition, PartitionId};
 use super::quorum::NO_LEADER;
 use super::survey::Survey;
-use super::words::{joined, plural};
+use super::words::{examples, joined, plural};
 use super::{Admin, Error, Responses};
 use crate::protocol::messages::describe_configs_response::DescribeConfigsResponse;
 use crate::protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
@@ -241,13 +241,15 @@ impl Health {
         self.check_static_voters(&reports);
         self.check_hidden(&Vec::from_iter(reports.values().flatten().flatten()));
 
+        // All brokers warn of the same stored options.
+        let mut warned_by = BTreeMap::<String, Vec<i32>>::new();
         for (node, report) in reports {
             let troubles = match report {
                 Ok(Some(report)) => {
                     self.needed_stores.extend(report.needed_stores);
-                    let warnings = report.warnings.iter();
-                    self.warnings
-                        .extend(warnings.map(|line| format!("warning: broker {node}: {line}")));
+                    for line in report.warnings {
+                        warned_by.entry(line).or_default().push(node);
+                    }
                     report.troubles
                 }
                 Ok(None) => {
@@ -263,6 +265,12 @@ impl Health {
                 let detail = format!("broker {node}: {}", trouble.detail);
                 self.troubles.push(Trouble { detail, ..trouble }.on(node));
             }
+        }
+
+        for (line, brokers) in warned_by {
+            let noun = if brokers.len() == 1 { "broker" } else { "brokers" };
+            let ids = examples(brokers.iter().map(i32::to_string));
+            self.warnings.push(format!("warning: {noun} {ids}: {line}"));
         }
     }
 

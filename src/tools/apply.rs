@@ -103,6 +103,9 @@ pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failu
     // So a mistake in the last topic changes none.
     for step in &steps {
         step.send(&mut session, true).await?;
+
+        let options = if step.is_new { &step.wanted.options } else { &step.options };
+        config::warn_of_risks(&Resource::Topic(step.name.to_owned()), &options.0);
     }
     let rows: Vec<&Row<'_>> = steps.iter().flat_map(|step| &step.rows).collect();
     session.output.rows(&["topic", "change", "what", "from", "to"], &rows)?;

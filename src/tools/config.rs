@@ -1,6 +1,7 @@
 //! `ottla config`: what `kafka-configs` does for topics, groups and brokers.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -13,9 +14,9 @@ use ottla_config::config::broker::BROKER_OPTIONS;
 use ottla_config::config::group::GROUP_OPTIONS;
 use ottla_config::config::option::find;
 use ottla_config::config::schemas::OF_TOPICS;
-use ottla_config::config::suggest;
 use ottla_config::config::topic::TOPIC_OPTIONS;
 use ottla_config::config::unit::Unit;
+use ottla_config::config::{durability, suggest};
 use ottla_protocol::error::ErrorCode;
 use serde::Serialize;
 
@@ -162,6 +163,16 @@ impl Changes {
     }
 }
 
+/// To be called by each command that sets options.
+pub(crate) fn warn_of_risks(owner: &dyn Display, options: &BTreeMap<String, Option<String>>) {
+    for (name, value) in options {
+        let value = value.as_deref().unwrap_or_default();
+        if let Some(risk) = durability::risk(name, value) {
+            output::warn(&format!("{name}={value} (set for {owner}) weakens durability: {risk}"));
+        }
+    }
+}
+
 /// The number that brokers take for "7d" or "1GiB".
 fn plain(name: &str, value: &str) -> Result<String, Failure> {
     let option =
@@ -300,7 +311,7 @@ pub async fn confirm(
     session.confirm(&questions.join(" "), questions.is_empty())
 }
 
-/// As `alter`, and says what a new retention of a topic frees.
+/// As `alter`, and says what the change risks, and what a new retention of a topic frees.
 pub async fn alter_and_explain(
     session: &mut Session,
     resource: &Resource,
@@ -316,6 +327,7 @@ pub async fn alter_and_explain(
     }
     alter(session, resource, changes, dry_run).await?;
 
+    warn_of_risks(resource, &changes.0);
     if excess.bytes > 0 {
         output::print_line(&format!(
             "retention.bytes frees at most {} of each copy of the topic, in whole segments. A \

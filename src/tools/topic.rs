@@ -244,6 +244,7 @@ impl Create {
                 }
                 None => {
                     tally.add(Ok(()));
+                    config::warn_of_risks(&Resource::Topic(topic.name.to_string()), &changes.0);
                     created.push(CreatedTopic {
                         topic: topic.name.as_str().to_owned(),
                         partitions: topic.num_partitions,

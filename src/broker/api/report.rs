@@ -8,8 +8,9 @@ use crate::admin::health::trouble::{HiddenFaults, Kind, REPORT_KEY, Replication,
 use crate::admin::words::examples;
 use crate::api::RequestContext;
 use crate::broker::{Broker, trouble};
-use crate::config::second_cluster;
+use crate::config::{durability, second_cluster};
 use crate::metadata::authorizer::Access;
+use crate::metadata::image::ConfigResource;
 use crate::protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsResponse, DescribeConfigsResult,
 };
@@ -31,6 +32,7 @@ pub(super) async fn serve(ctx: &RequestContext, access: Access) -> DescribeConfi
                 let settings = ctx.broker.settings();
                 report.warnings.extend(second_cluster::warning(&settings.config, &settings.layers));
             }
+            report.warnings.extend(durability_warnings(&ctx.broker, &access));
             add_hidden(ctx, &access, &mut report);
             add_unlisted_controllers(&ctx.broker, &mut report);
             if !access.allows_cluster(Operation::DescribeConfigs) {
@@ -47,6 +49,27 @@ pub(super) async fn serve(ctx: &RequestContext, access: Access) -> DescribeConfi
         Err(code) => result.error_code = code.code(),
     }
     DescribeConfigsResponse { results: vec![result], ..DescribeConfigsResponse::default() }
+}
+
+/// Of the stored options, and of those that this node was started with.
+fn durability_warnings(broker: &Broker, access: &Access) -> Vec<String> {
+    let sees_brokers = access.allows_cluster(Operation::DescribeConfigs);
+    let is_visible = |resource: &ConfigResource| match resource.kind {
+        ConfigResource::TOPIC => [Operation::Describe, Operation::DescribeConfigs]
+            .into_iter()
+            .all(|operation| access.allows_topic(operation, &resource.name)),
+        _ => sees_brokers,
+    };
+    let mut lines = broker.image().visible_durability_warnings(broker.node(), &is_visible);
+
+    for line in durability::warnings(&broker.settings().layers) {
+        lines.push(if sees_brokers {
+            line
+        } else {
+            format!("an option weakens durability {HIDDEN}")
+        });
+    }
+    lines
 }
 
 fn invalid_settings(ctx: &RequestContext) -> Option<Trouble> {

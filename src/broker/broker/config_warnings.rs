@@ -1,5 +1,6 @@
 //! Warns of options that are set and that this broker does not support: once for each option.
-//! Also warns at the start of stored settings that an operator should change.
+//! Also warns of stored settings that an operator should change: at the start, and when one that
+//! weakens durability is made.
 
 use std::collections::BTreeSet;
 
@@ -30,6 +31,17 @@ impl UnsupportedConfigWarnings {
                 warn!(option = name, why, "an option is set that has no effect here");
             }
         }
+    }
+}
+
+pub(super) fn warn_of_changes(
+    delta: &MetadataDelta,
+    before: &MetadataImage,
+    image: &MetadataImage,
+    node: NodeId,
+) {
+    for line in image.new_durability_warnings(node, &delta.configs_changed, before) {
+        warn!("{line}");
     }
 }
 

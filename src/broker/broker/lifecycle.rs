@@ -250,6 +250,8 @@ impl Broker {
                 config_warnings::warn_at_start(&image, self.cluster.node);
                 self.storage.quarantine_stray_logs(std::mem::take(&mut places), &image).await;
                 Box::pin(missed_removals::start_search(&self, &image)).await;
+            } else {
+                config_warnings::warn_of_changes(&delta, &self.image(), &image, self.cluster.node);
             }
             self.storage.warn_of_unopened(&mut warning);
             self.recently_fenced().on_image(&self.image(), &image, clock.now());

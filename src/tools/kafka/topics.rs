@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use clap::{ArgGroup, ArgMatches, Args};
 use ottla_admin::cluster;
+use ottla_admin::options::Resource;
 use ottla_admin::topics::{Creation, NewTopic};
 use ottla_base::types::TopicId;
 use ottla_base::types::cold::{ColdCollect, ColdSort};
@@ -20,6 +21,7 @@ use self::describe::Filters;
 use super::connection::{AdminFlags, Brokers, change, wait_for_brokers};
 use super::error::{Error, fail};
 use super::{arguments, java, join, plain, print_line, report};
+use crate::config::warn_of_risks;
 use crate::escape::quoted;
 
 mod describe;
@@ -197,6 +199,7 @@ impl Arguments {
             options: options.cold_collect(),
         };
 
+        warn_of_risks(&Resource::Topic(name.to_owned()), &topic.options);
         let request = Creation::within_ms(CHANGE_TIMEOUT_MS).request(&[topic]);
         let created = change(client, None, &request, |response| {
             response.topics.into_iter().map(|it| (it.error_code, it.error_message)).collect()

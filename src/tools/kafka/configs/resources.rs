@@ -8,6 +8,7 @@ use ottla_base::types::cold::ColdSort;
 use ottla_protocol::error::ErrorCode;
 
 use super::{Changes, Entity, Kind, Name};
+use crate::config::warn_of_risks;
 use crate::kafka::connection::wait_until_shown;
 use crate::kafka::error::Error;
 use crate::kafka::{join, plain, print_line};
@@ -130,6 +131,7 @@ async fn existing(admin: &Admin, kind: Kind) -> Result<Vec<String>, Error> {
 pub async fn alter(admin: &Admin, entity: &Entity, changes: &Changes) -> Result<(), Error> {
     let resource = resource_of(entity);
     options::alter(admin, &resource, changes).await?;
+    warn_of_risks(&resource, changes);
 
     if entity.kind != Kind::BrokerLoggers {
         wait_until_shown(admin, async |broker| {
