@@ -1,12 +1,14 @@
 """What an operator does in a first incident, with the default options. `test_remedies.py` has the printed remedies."""
 
 import time
+from contextlib import closing
 
 import batches
 import brokers
 import pytest
 import shares
-from clusters import Cluster, ask, wait_until
+import wire
+from clusters import Cluster, wait_until
 from commands import ottla, ottla_json, rows
 
 
@@ -16,10 +18,11 @@ def node(keep, tmp_path):
     return keep(brokers.Ottla(tmp_path / "node"))
 
 
-def produce(node, topic, batch, version=9):
+def produce(node, topic, batch, client_id="test"):
     """Returns the error code."""
     data = [{"name": topic, "partition_data": [{"index": 0, "records": batch}]}]
-    response = ask(node, "Produce", version, {"acks": -1, "timeout_ms": 60_000, "topic_data": data})
+    with closing(wire.Connection(node.address)) as connection:
+        response = connection.ask("Produce", 9, {"acks": -1, "timeout_ms": 60_000, "topic_data": data}, client_id)
     return response["responses"][0]["partition_responses"][0]["error_code"]
 
 
@@ -166,3 +169,28 @@ def test_each_way_to_weaken_durability_warns_at_once(node, tmp_path):
     ottla(node, "config", "set", "--topic", "created", "retention.ms=7d")
     node.stop()
     assert node.log.read_text().count("weakens durability") == 4
+
+
+def test_refused_records_leave_one_line_for_each_client_and_reason(node):
+    ottla(node.start(), "topic", "create", "shipped")
+    ottla(node, "topic", "create", "table", "-c", "cleanup.policy=compact")
+    ahead = batches.batch(timestamp=int(time.time() + 7200) * 1000)
+    for _ in range(20):
+        assert produce(node, "shipped", ahead, "shipper") == 32
+        assert produce(node, "shipped", ahead, "two\nlines") == 32
+        assert produce(node, "shipped", batches.batch(crc=1), "shipper") == 2
+        assert produce(node, "table", batches.batch(), "keyless") == 87
+        assert produce(node, "shipped", batches.batch(), "sound") == 0
+    assert produce(node, "shipped", batches.batch([bytes(2 << 20)]), "large") == 10
+    node.stop()
+
+    lines = [line for line in node.log.read_text().splitlines() if "records refused" in line]
+    wanted = [
+        ("shipped-0", "shipper", "INVALID_TIMESTAMP"),
+        ("shipped-0", "two\\nlines", "INVALID_TIMESTAMP"),
+        ("shipped-0", "shipper", "CORRUPT_MESSAGE"),
+        ("table-0", "keyless", "key"),
+        ("shipped-0", "large", "MESSAGE_TOO_LARGE"),
+    ]
+    for line, words in zip(lines, wanted, strict=True):
+        assert all(word in line for word in words), line

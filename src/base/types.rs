@@ -22,6 +22,8 @@ pub mod csv_field;
 pub mod date;
 #[doc(hidden)]
 pub mod iso_duration;
+#[doc(hidden)]
+pub mod log_limiter;
 pub mod partition_map;
 #[doc(hidden)]
 pub mod rate_limit;

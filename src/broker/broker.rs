@@ -51,7 +51,9 @@ use crate::storage::throttle::ReplicationThrottle;
 use crate::storage::{self, Storage};
 use crate::tiers::backup::Backup;
 use crate::tiers::tiering::Tiering;
-use crate::types::{BrokerEpoch, Instant, NodeId, Offset};
+use crate::types::client_key::ClientKey;
+use crate::types::log_limiter::LogLimiter;
+use crate::types::{BrokerEpoch, Instant, NodeId, Offset, TopicId};
 
 pub(crate) mod client_throttle;
 mod config_warnings;
@@ -120,6 +122,8 @@ pub struct Broker {
     suspended_fetches: SuspendedFetches,
     empty_responses: EmptyResponses,
     beginnings: NodeMutex<Beginnings>,
+    /// Limits the lines about refused batches, by the error code, the topic and the client.
+    pub(crate) refusal_lines: NodeMutex<LogLimiter<(i16, TopicId, ClientKey)>>,
     queues: Arc<Queues>,
     recently_fenced: Mutex<RecentlyFenced>,
     open_connections: OpenConnections,

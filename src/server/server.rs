@@ -2,16 +2,15 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ottla_base::{debug, info, warn};
 
-use self::close_reason::CloseReason;
+use self::close_reason::{CloseReason, LogKey};
 use self::connection::Connection;
 use self::connections::{ConnectionSlot, Connections, Origin, TooManyConnections};
-use self::log_limiter::LogLimiter;
 use self::logins::Logins;
 use self::memory::RequestMemory;
 use self::pending::{Pending, PendingPeers};
@@ -29,6 +28,7 @@ use crate::security::acl::Operation;
 use crate::security::budget::{Budget, LARGE_LOGIN_FRAMES};
 use crate::types::address::format_address;
 use crate::types::bound::Bound;
+use crate::types::log_limiter::LogLimiter;
 
 mod audit;
 mod catch_up;
@@ -44,7 +44,6 @@ mod handshake;
 mod health;
 mod incoming;
 mod key_set;
-mod log_limiter;
 mod login;
 mod logins;
 mod memory;
@@ -166,7 +165,7 @@ struct Shared {
     shutdown: Shutdown,
     /// Set if the metadata has other stores than those by which the first peers were admitted.
     first_trust_replaced: Shutdown,
-    log_limiter: LogLimiter,
+    log_limiter: Mutex<LogLimiter<LogKey>>,
     logins: Arc<Logins>,
     large_login_frames: Budget,
     /// Connections above the quota of their address, which are closed in a moment.
@@ -239,7 +238,7 @@ impl Server {
             limits,
             shutdown: Shutdown::default(),
             first_trust_replaced: Shutdown::default(),
-            log_limiter: LogLimiter::default(),
+            log_limiter: Mutex::default(),
             logins,
             large_login_frames: Budget::new(LARGE_LOGIN_FRAMES),
             held_conns: AtomicUsize::new(0),
@@ -306,9 +305,7 @@ async fn accept(
             Ok(Some(conn)) => accept_connection(&shared, &listener, conn, pending.as_ref()),
             Ok(None) => {}
             Err(error) => {
-                if let Some(again) =
-                    shared.log_limiter.check(("accept", None), shared.env.clock().now())
-                {
+                if let Some(again) = shared.may_log(("accept", None)) {
                     warn!(listener = %listener.name, %error, again, "cannot accept a connection");
                 }
                 shared.env.clock().sleep(ACCEPT_RETRY).await;
@@ -364,6 +361,14 @@ fn spawn_for(
     };
 }
 
+impl Shared {
+    /// See `LogLimiter::check`.
+    fn may_log(&self, cause: LogKey) -> Option<u64> {
+        let now = self.env.clock().now();
+        self.log_limiter.lock().expect("nobody panics while counting").check(cause, now)
+    }
+}
+
 /// A counted connection, and why it must be closed unless it comes from a node.
 type Admitted = (ConnectionSlot, Option<TooManyConnections>);
 
@@ -417,7 +422,7 @@ fn log_refusal(
     peer: SocketAddr,
     full: &TooManyConnections,
 ) {
-    if let Some(again) = shared.log_limiter.check(("full", None), shared.env.clock().now()) {
+    if let Some(again) = shared.may_log(("full", None)) {
         warn!(%peer, listener = %listener.name, %full, again, "connection refused");
     }
 }
@@ -473,7 +478,7 @@ async fn serve(
     match closed.log_key() {
         None => debug!(%peer, software = software(), why = %closed, "disconnected"),
         Some(cause) => {
-            if let Some(again) = shared.log_limiter.check(cause, shared.env.clock().now()) {
+            if let Some(again) = shared.may_log(cause) {
                 let principal =
                     client.as_ref().map(|it| it.principal()).filter(|it| !it.is_anonymous());
                 let principal = principal.map(ToString::to_string);

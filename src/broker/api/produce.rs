@@ -59,6 +59,7 @@ use crate::types::TopicId;
 use crate::types::{Instant, ProducerId, ProducerIdAndEpoch};
 
 mod decompression;
+mod refusal_line;
 pub(super) mod refusals;
 mod schemas;
 
@@ -77,11 +78,16 @@ pub(super) fn handle(request: ReceivedRequest) -> Stage {
     let timeout = Duration::from_millis(request.timeout_ms.max(0) as u64);
     let has_response = request.acks != 0;
     let mut pending = submit(&ctx, request);
-    // The client id shares memory with the frame, which must be freed for the next requests.
-    let ctx = RequestContext { client_id: None, ..ctx };
+    // The client id shares memory with the frame, which must be freed for the next requests. Only
+    // the line about a refusal needs a copy.
+    let is_appended = |each: &PendingPartition| matches!(each.outcome, Outcome::Waiting(..));
+    let may_refuse = !pending.partitions().all(is_appended);
+    let client_id = ctx.client_id.as_ref().filter(|_| may_refuse).map(Text::detach);
+    let ctx = RequestContext { client_id, ..ctx };
     let next = move |ctx: RequestContext, mut pending: PendingProduce| {
         pending.excuse_gaps(&ctx);
         pending.count(ctx.broker.meters());
+        pending.log_refusals(&ctx);
         match has_response {
             true => {
                 // The timeout begins now, although the future runs only after all earlier responses.
@@ -406,6 +412,17 @@ impl PendingProduce {
                 traffic.add(Traffic::Produces, topic.partitions.len() as u64);
                 topic.partitions.iter().for_each(|partition| partition.count(traffic));
             });
+        }
+    }
+
+    /// To be called when all records are appended or refused. The audit log has forbidden topics.
+    fn log_refusals(&self, ctx: &RequestContext) {
+        for topic in &self.topics {
+            for partition in &topic.partitions {
+                if let Some((id, failure)) = topic.id.zip(partition.outcome.failure()) {
+                    refusal_line::write(ctx, (id, partition.index), partition.bytes, failure);
+                }
+            }
         }
     }
 

@@ -143,6 +143,7 @@ impl Broker {
                 suspended_fetches: SuspendedFetches::new(),
                 empty_responses: EmptyResponses::default(),
                 beginnings: NodeMutex::default(),
+                refusal_lines: NodeMutex::default(),
                 recently_fenced: Mutex::default(),
                 open_connections: Default::default(),
                 leadership_gained: tokio::sync::watch::Sender::default(),

@@ -4,11 +4,13 @@ use std::io;
 use std::time::Duration;
 
 use super::connection::READ_STALL_BYTES;
-use super::log_limiter::LogKey;
 use super::pending::Unfinished;
 use crate::api;
 use crate::protocol::api::ApiKey;
 use crate::protocol::frame::REQUEST_BYTES_MAX;
+
+/// An error and its API, by which the log counts repetitions.
+pub type LogKey = (&'static str, Option<ApiKey>);
 
 #[derive(Debug, thiserror::Error)]
 pub enum CloseReason {

@@ -35,7 +35,7 @@ pub(super) async fn admit(
     if listener.role != ListenerRole::Controller
         && let Err(hold) = throttle.admit_address(conn.peer().ip(), clock.now())
     {
-        if let Some(again) = shared.log_limiter.check(("connection rate", None), clock.now()) {
+        if let Some(again) = shared.may_log(("connection rate", None)) {
             let (peer, why) = (conn.peer(), "its address exceeds its connection_creation_rate");
             info!(%peer, listener = %listener.name, why, again, "connection refused");
         }
