@@ -12,6 +12,7 @@ import subprocess
 import time
 from dataclasses import dataclass, replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import batches
 import brokers
@@ -196,6 +197,36 @@ def test_a_single_node_is_told_how_to_pass_can_stop(node):
         trouble.says("--ignore-unreplicated")
         assert "`ottla" not in trouble.remedy
     passes(node, ("can-stop", 1, "--ignore-unreplicated"))
+
+
+def test_brokers_behind_one_address_get_their_own(new_cluster):
+    cluster = new_cluster()
+    outside = dict(zip(cluster.nodes, brokers.free_ports(3), strict=True))
+
+    def advertise(number, port):
+        inside = f"PLAINTEXT://127.0.0.1:{cluster.ports[number]}"
+        listeners = f"{inside},CONTROLLER://{cluster.controllers()[number]},OUTSIDE://127.0.0.1:{outside[number]}"
+        protocols = "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,OUTSIDE:PLAINTEXT"
+        options = {"listeners": listeners, "listener.security.protocol.map": protocols, "inter.broker.listener.name": "PLAINTEXT"}
+        configure(cluster.nodes[number], options | {"advertised.listeners": f"{inside},OUTSIDE://127.0.0.1:{port}"})
+
+    for number in cluster.nodes:
+        advertise(number, outside[1])
+    passes(cluster.start())
+    shared = SimpleNamespace(address=f"127.0.0.1:{outside[1]}")
+    assert f"several brokers advertise {shared.address}" in ottla(cluster, "cluster", "health").stdout
+
+    assert "leads to another node" in ottla(shared, "group", "list", "--timeout", "2s", code=7).stderr
+    assert ottla(shared, "cluster", "disks", "--timeout", "2s", code=None).stdout.count(str(cluster.nodes[1].data)) == 1
+    trouble = reported(shared, "address_shared")
+    assert trouble.detail == f"brokers 1,2,3 all advertise {shared.address}"
+
+    trouble.says("an address of its own in advertised.listeners, and restart")
+    for number in (2, 3):
+        cluster.nodes[number].stop()
+        advertise(number, outside[number])
+        cluster.start()
+    passes(shared)
 
 
 def test_a_voter_on_a_new_disk_gets_a_new_vote(new_cluster):

@@ -154,7 +154,22 @@ impl Health {
 
     fn check_nodes(&mut self) {
         let survey = &self.survey;
-        for id in survey.brokers.iter().map(|broker| broker.id).filter(|&id| !survey.is_up(id)) {
+        let mut by_address = BTreeMap::<&str, Vec<i32>>::new();
+        for broker in survey.brokers.iter().filter(|broker| !broker.is_fenced) {
+            by_address.entry(&broker.address).or_default().push(broker.id);
+        }
+        by_address.retain(|_, brokers| brokers.len() > 1);
+
+        for (address, brokers) in &by_address {
+            let detail = format!("brokers {} all advertise {address}", joined(brokers));
+            let trouble = Trouble::new(Kind::AddressShared, detail);
+            self.troubles.push(Trouble { count: brokers.len(), ..trouble });
+        }
+
+        // A broker behind a shared address may well run, so it is not called down.
+        let is_shared = |id: &i32| by_address.values().any(|brokers| brokers.contains(id));
+        let ids = survey.brokers.iter().map(|broker| broker.id);
+        for id in ids.filter(|id| !survey.is_up(*id) && !is_shared(id)) {
             let detail = match survey.unreachable.get(&id) {
                 Some(why) => format!("broker {id} is unreachable: {why}"),
                 None => format!("broker {id} is fenced"),

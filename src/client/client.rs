@@ -210,6 +210,8 @@ pub struct Client<E: Env> {
     options: ClientOptions,
     security: ClientSecurity,
     brokers: BTreeMap<NodeId, Address>,
+    /// From the response that has named `brokers`.
+    cluster_id: Option<Text>,
     /// By node id. The connection to any broker has none.
     connections: BTreeMap<Option<NodeId>, Connection<E>>,
     /// Whether silent brokers are detected (`failover`).
@@ -221,9 +223,16 @@ pub struct Client<E: Env> {
 impl<E: Env> Client<E> {
     /// Connects with the first call.
     pub fn new(env: E, options: ClientOptions) -> Client<E> {
-        let (brokers, connections) = (BTreeMap::new(), BTreeMap::new());
-        let security = ClientSecurity::default();
-        Client { env, options, security, brokers, connections, has_failover: false, any_peer: None }
+        Client {
+            env,
+            options,
+            security: ClientSecurity::default(),
+            brokers: BTreeMap::new(),
+            cluster_id: None,
+            connections: BTreeMap::new(),
+            has_failover: false,
+            any_peer: None,
+        }
     }
 
     /// Uses TLS, a login or both on the connections that are opened from now on.
@@ -242,6 +251,7 @@ impl<E: Env> Client<E> {
             env: self.env.clone(),
             options: self.options.clone(),
             brokers: self.brokers.clone(),
+            cluster_id: self.cluster_id.clone(),
             connections: BTreeMap::new(),
             has_failover: self.has_failover,
             any_peer: None,
@@ -397,6 +407,7 @@ impl<E: Env> Client<E> {
     }
 
     fn learn_brokers(&mut self, response: &MetadataResponse) {
+        self.cluster_id = response.cluster_id.as_ref().map(Text::detach);
         for broker in &response.brokers {
             let port = u16::try_from(broker.port).unwrap_or_default();
             let (id, address) = (NodeId(broker.node_id), (broker.host.as_str().to_string(), port));

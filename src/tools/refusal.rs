@@ -69,6 +69,10 @@ pub fn failed(what: &str) -> impl FnOnce(CallError) -> Failure {
             );
             Failure::Request { code: NO_ANSWER, line }
         }
+        _ if error.is_other_node() => {
+            let advice = "Give each broker an address of its own in advertised.listeners";
+            Failure::Request { code: NO_ANSWER, line: format!("{what}: {error}. {advice}") }
+        }
         CallError::Unreachable { .. } => {
             let advice = "Start a broker with `ottla`, or name one with -b HOST:PORT";
             Failure::Request { code: NO_ANSWER, line: format!("{what}: {error}. {advice}") }

@@ -17,6 +17,7 @@ pub const REPORT_KEY: &str = "ottla.broker.report";
 pub enum Kind {
     Quorum,
     VotersDiffer,
+    AddressShared,
     BrokerDown,
     VoterDown,
     Offline,
@@ -129,6 +130,7 @@ impl Kind {
         matches!(
             self,
             Kind::Quorum
+                | Kind::AddressShared
                 | Kind::BrokerDown
                 | Kind::VoterDown
                 | Kind::Offline
@@ -140,6 +142,7 @@ impl Kind {
     }
 
     /// What works in every cluster. `remedies` adds the steps that need more nodes.
+    #[expect(clippy::too_many_lines, reason = "a table with a row for each kind")]
     pub(super) fn remedy(self) -> &'static str {
         match self {
             Kind::Quorum => {
@@ -149,6 +152,10 @@ impl Kind {
                 "Give all nodes the controller.quorum.voters that the cluster began with. A node that is \
                  not among them needs process.roles=broker, and no controller listener in listeners or \
                  advertised.listeners. Restart the changed nodes one at a time."
+            }
+            Kind::AddressShared => {
+                "Give each broker an address of its own in advertised.listeners, and restart those \
+                 that change. A load balancer may stand only before the bootstrap address."
             }
             Kind::BrokerDown => {
                 "Start the broker, or start a successor with its id, its address and an empty disk."

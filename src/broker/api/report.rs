@@ -17,6 +17,7 @@ use crate::protocol::messages::describe_configs_response::{
 use crate::protocol::wire::Text;
 use crate::security::acl::Operation;
 use crate::types::NodeId;
+use crate::types::address::format_address;
 
 const HIDDEN: &str = "(hidden without DescribeConfigs on the cluster)";
 
@@ -33,6 +34,9 @@ pub(super) async fn serve(ctx: &RequestContext, access: Access) -> DescribeConfi
                 report.warnings.extend(second_cluster::warning(&settings.config, &settings.layers));
             }
             report.warnings.extend(durability_warnings(&ctx.broker, &access));
+            if access.allows_cluster(Operation::DescribeConfigs) {
+                report.warnings.extend(shared_addresses(&ctx.broker));
+            }
             add_hidden(ctx, &access, &mut report);
             add_unlisted_controllers(&ctx.broker, &mut report);
             if !access.allows_cluster(Operation::DescribeConfigs) {
@@ -68,6 +72,28 @@ fn durability_warnings(broker: &Broker, access: &Access) -> Vec<String> {
         } else {
             format!("an option weakens durability {HIDDEN}")
         });
+    }
+    lines
+}
+
+/// A check sees only the addresses of the listener that it uses. Brokers may share another one on
+/// purpose, such as `localhost` for local tools, so that is only a warning.
+fn shared_addresses(broker: &Broker) -> Vec<String> {
+    let image = broker.image();
+    let Some(own) = image.broker(broker.node()) else { return Vec::new() };
+
+    let mut lines = Vec::new();
+    for endpoint in &own.endpoints {
+        let active = image.brokers.values().filter(|other| !other.fenced);
+        let sharing = active.filter(|other| other.endpoints.contains(endpoint));
+
+        if sharing.count() > 1 {
+            let address = format_address(&endpoint.host, endpoint.port);
+            lines.push(format!(
+                "several brokers advertise {address} for listener {}, so its clients reach only one of them",
+                endpoint.name
+            ));
+        }
     }
     lines
 }

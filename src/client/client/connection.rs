@@ -195,9 +195,24 @@ impl<E: Env> Connection<E> {
         conn: ConnOf<E>,
         options: &ClientOptions,
     ) -> Result<Connection<E>, CallError> {
+        Connection::open_expecting(env, conn, None, options).await
+    }
+
+    /// As `open`, but fails if another node than `expected` answers, and can tell that.
+    pub(super) async fn open_expecting(
+        env: &E,
+        conn: ConnOf<E>,
+        expected: Option<&Identity>,
+        options: &ClientOptions,
+    ) -> Result<Connection<E>, CallError> {
         let mut connection = Connection::new(env, conn, options);
-        connection.negotiate(None, options.request_timeout()).await?;
-        Ok(connection)
+        match connection.negotiate(expected, options.request_timeout()).await {
+            Err(error @ CallError::ErrorResponse { code: ErrorCode::RebootstrapRequired }) => {
+                let tried = connection.peer.to_string();
+                Err(CallError::Unreachable { tried, source: handshake_failure(error, expected) })
+            }
+            negotiated => negotiated.map(|()| connection),
+        }
     }
 
     fn new(env: &E, conn: ConnOf<E>, options: &ClientOptions) -> Connection<E> {

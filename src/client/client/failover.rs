@@ -12,7 +12,7 @@ use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use super::connection::{Connection, dial};
+use super::connection::{Connection, Identity, dial};
 use super::pool::Address;
 use super::security::ClientSecurity;
 use super::{CallError, Client, ClientOptions, check_error_code};
@@ -54,7 +54,8 @@ impl Watch {
 
 impl<E: Env> Client<E> {
     /// Tries bootstrap addresses in parallel, and abandons requests to silent brokers before their time
-    /// limit. This opens further connections while a request waits for more than a second.
+    /// limit. This opens further connections while a request waits for more than a second. A
+    /// request for one broker also fails if another one answers at its address (KIP-1242).
     pub fn with_failover(self) -> Client<E> {
         Client { has_failover: true, ..self }
     }
@@ -85,9 +86,13 @@ impl<E: Env> Client<E> {
     ) -> Result<Connection<E>, CallError> {
         let watch =
             if node.is_some() { self.watch(node, ApiKey::ApiVersions) } else { Watch(None) };
+        let identity = node.zip(self.cluster_id.clone());
+        let expected = identity.map(|(node, cluster_id)| Identity { cluster_id, node });
+
+        let (options, security) = (&self.options, &self.security);
         let (peer, connection) = tokio::select! {
             biased;
-            connected = connect_to_first(&self.env, candidates, &self.options, &self.security) => connected?,
+            connected = connect_to_first(&self.env, candidates, expected.as_ref(), options, security) => connected?,
             error = watch.silence() => return Err(error),
         };
         if node.is_none() {
@@ -131,7 +136,7 @@ impl<E: Env> Probe<E> {
 
     async fn is_active(&self, node: NodeId) -> Result<bool, CallError> {
         let (_, mut other) =
-            connect_to_first(&self.env, &self.others, &self.options, &self.security).await?;
+            connect_to_first(&self.env, &self.others, None, &self.options, &self.security).await?;
         let cluster = other.call(&DescribeClusterRequest::default(), PROBE_TIMEOUT).await?;
         check_error_code(cluster.error_code)?;
         Ok(cluster.brokers.iter().any(|broker| broker.broker_id == node.0))
@@ -142,11 +147,11 @@ impl<E: Env> Probe<E> {
         loop {
             env.clock().sleep(PROBE_INTERVAL).await;
             // A broker that completes a handshake is only slow.
-            let again = open(env, target.clone(), options, security);
+            let again = open(env, target.clone(), None, options, security);
             if let Ok(Ok(_)) = env.clock().timeout(PROBE_INTERVAL, again).await {
                 continue;
             }
-            let first = connect_to_first(env, others, options, security).await;
+            let first = connect_to_first(env, others, None, options, security).await;
             if first.is_ok_and(|(other, _)| other.peer != peer) {
                 return silent(format!("the broker at {peer} does not respond"));
             }
@@ -161,6 +166,7 @@ fn silent(message: String) -> CallError {
 async fn connect_to_first<E: Env>(
     env: &E,
     candidates: &[Address],
+    expected: Option<&Identity>,
     options: &ClientOptions,
     security: &ClientSecurity,
 ) -> Result<(Target, Connection<E>), CallError> {
@@ -171,7 +177,7 @@ async fn connect_to_first<E: Env>(
             let mut attempts: Vec<Attempt<'_, _>> = Vec::new();
             for peer in env.net().resolve(host, *port).await.map_err(unreachable)? {
                 let target = Target { host: host.clone(), peer };
-                attempts.push(Box::pin(open(env, target, options, security)));
+                attempts.push(Box::pin(open(env, target, expected, options, security)));
             }
             first_success(env.clock(), attempts).await
         }));
@@ -192,11 +198,12 @@ async fn connect_to_first<E: Env>(
 async fn open<E: Env>(
     env: &E,
     target: Target,
+    expected: Option<&Identity>,
     options: &ClientOptions,
     security: &ClientSecurity,
 ) -> Result<(Target, Connection<E>), CallError> {
     let conn = dial(env, &target.host, target.peer, security).await.map_err(unreachable)?;
-    let mut connection = Connection::open(env, conn, options).await?;
+    let mut connection = Connection::open_expecting(env, conn, expected, options).await?;
     connection.begin_session(security, &target.host, options.request_timeout()).await?;
     Ok((target, connection))
 }
