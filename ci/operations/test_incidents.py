@@ -1,5 +1,6 @@
 """What an operator does in a first incident, with the default options. `test_remedies.py` has the printed remedies."""
 
+import subprocess
 import time
 from contextlib import closing
 
@@ -9,7 +10,7 @@ import pytest
 import shares
 import wire
 from clusters import Cluster, wait_until
-from commands import ottla, ottla_json, rows
+from commands import BINARY, metric, ottla, ottla_json, rows
 
 
 @pytest.fixture
@@ -194,3 +195,15 @@ def test_refused_records_leave_one_line_for_each_client_and_reason(node):
     ]
     for line, words in zip(lines, wanted, strict=True):
         assert all(word in line for word in words), line
+
+
+def test_a_producer_that_pauses_loses_nothing_to_a_closed_connection(node):
+    node.settings = {"connections.max.idle.ms": 1000, "http.listener": "127.0.0.1:0"}
+    ottla(node.start(), "topic", "create", "orders")
+
+    with subprocess.Popen([BINARY, "produce", "orders", "--acks", "0", "-b", node.address], stdin=subprocess.PIPE, text=True) as producer:
+        for count, record in enumerate(("first", "second"), 1):
+            print(record, file=producer.stdin, flush=True)
+            wait_until(lambda count=count: ottla_json(node, "topic", "offsets", "orders")["end_offset"] == count, 20)
+            wait_until(lambda: metric(node, "ottla_connections") == 0)
+    assert producer.returncode == 0

@@ -214,6 +214,8 @@ pub struct Client<E: Env> {
     cluster_id: Option<Text>,
     /// By node id. The connection to any broker has none.
     connections: BTreeMap<Option<NodeId>, Connection<E>>,
+    /// Whether a connection that the broker has closed is replaced without an error.
+    reconnects_silently: bool,
     /// Whether silent brokers are detected (`failover`).
     has_failover: bool,
     /// Where the connection to any broker leads. Only known with failover.
@@ -230,6 +232,7 @@ impl<E: Env> Client<E> {
             brokers: BTreeMap::new(),
             cluster_id: None,
             connections: BTreeMap::new(),
+            reconnects_silently: true,
             has_failover: false,
             any_peer: None,
         }
@@ -253,6 +256,7 @@ impl<E: Env> Client<E> {
             brokers: self.brokers.clone(),
             cluster_id: self.cluster_id.clone(),
             connections: BTreeMap::new(),
+            reconnects_silently: self.reconnects_silently,
             has_failover: self.has_failover,
             any_peer: None,
         }
@@ -330,10 +334,17 @@ impl<E: Env> Client<E> {
         &mut self,
         node: Option<NodeId>,
     ) -> Result<Connection<E>, CallError> {
-        match self.connections.remove(&node) {
-            Some(open) => Ok(open),
-            None => self.connect(node).await,
+        if let Some(mut kept) = self.connections.remove(&node) {
+            // A broker closes idle connections. A request on one would fail with an unknown
+            // outcome, and a record without acks would be lost without an error.
+            if !(kept.is_idle() && kept.is_closed()) {
+                return Ok(kept);
+            }
+            if !self.reconnects_silently {
+                return Err(io::Error::from(io::ErrorKind::ConnectionReset).into());
+            }
         }
+        self.connect(node).await
     }
 
     pub fn put_back(&mut self, node: Option<NodeId>, connection: Connection<E>) {

@@ -323,6 +323,11 @@ impl<E: Env> Connection<E> {
         clock.timeout(limit, exchange).await.unwrap_or(Err(timed_out))
     }
 
+    /// Whether no response is outstanding.
+    pub(super) fn is_idle(&self) -> bool {
+        self.next_response_id == self.next_correlation_id
+    }
+
     /// Whether the peer has ended the connection since the last response. No response may be outstanding.
     #[doc(hidden)]
     pub fn is_closed(&mut self) -> bool {
@@ -473,7 +478,7 @@ impl<E: Env> Connection<E> {
         request: &dyn AnyRequest,
     ) -> Result<InFlightRequest<()>, CallError> {
         let version = self.version(request.api())?.min(older_brokers::version_max(request));
-        let is_idle = self.next_response_id == self.next_correlation_id;
+        let is_idle = self.is_idle();
         if let Some(due) =
             self.session.take_if(|it| is_idle && self.env.clock().now() >= it.renew_at)
         {

@@ -19,13 +19,11 @@ pub struct SharedClient<E: Env> {
     /// Has the addresses of the brokers, and the connections that no call uses.
     idle: Mutex<Client<E>>,
     has_connected: AtomicBool,
-    /// Whether a connection that the broker has closed is replaced without an error.
-    reconnects_silently: bool,
 }
 
 impl<E: Env> SharedClient<E> {
     pub fn new(client: &Client<E>) -> SharedClient<E> {
-        let mut idle = client.duplicate();
+        let mut idle = Client { reconnects_silently: true, ..client.duplicate() };
         for api in [ApiKey::OffsetCommit, ApiKey::OffsetFetch] {
             // Operators know topics by name, and later versions have only their ids.
             let newest = idle.options.versions_max.entry(api).or_insert(i16::MAX);
@@ -34,18 +32,15 @@ impl<E: Env> SharedClient<E> {
 
         let has_connected =
             AtomicBool::new(!client.brokers.is_empty() || !client.connections.is_empty());
-        SharedClient {
-            clock: client.env.clock().clone(),
-            idle: Mutex::new(idle),
-            has_connected,
-            reconnects_silently: true,
-        }
+        SharedClient { clock: client.env.clock().clone(), idle: Mutex::new(idle), has_connected }
     }
 
     /// A client with connections of its own, for one call at a time. Two calls to a broker have
     /// used the same connection, unless a call has failed between them.
     pub fn exclusive(&self) -> SharedClient<E> {
-        SharedClient { reconnects_silently: false, ..SharedClient::new(&self.idle()) }
+        let exclusive = SharedClient::new(&self.idle());
+        exclusive.idle().reconnects_silently = false;
+        exclusive
     }
 
     pub fn clock(&self) -> &E::Clock {
@@ -124,9 +119,7 @@ impl<E: Env> SharedClient<E> {
         let mut client = idle.duplicate();
         client.any_peer.clone_from(&idle.any_peer);
 
-        if let Some(mut connection) = idle.connections.remove(&node)
-            && !(self.reconnects_silently && connection.is_closed())
-        {
+        if let Some(connection) = idle.connections.remove(&node) {
             client.put_back(node, connection);
         }
         client
