@@ -1,8 +1,11 @@
 """What an operator does in a first incident, with the default options. `test_remedies.py` has the printed remedies."""
 
+import re
+import shlex
 import subprocess
 import time
 from contextlib import closing
+from pathlib import Path
 
 import batches
 import brokers
@@ -207,3 +210,15 @@ def test_a_producer_that_pauses_loses_nothing_to_a_closed_connection(node):
             wait_until(lambda count=count: ottla_json(node, "topic", "offsets", "orders")["end_offset"] == count, 20)
             wait_until(lambda: metric(node, "ottla_connections") == 0)
     assert producer.returncode == 0
+
+
+def test_printed_commands_keep_a_path_in_one_word(node, tmp_path):
+    folder = tmp_path / "Ann's Project"
+    folder.mkdir()
+    ottla(node.start(), "topic", "create", "orders")
+    printed = ottla(None, "security", "init", "--dir", folder / "security").stdout
+    printed += ottla(node, "cluster", "reassign", "orders", "--replicas", 1, "--save", folder / "plan.json").stderr
+
+    words = [word for command in re.findall(r"ottla .*", printed) for word in shlex.split(command)]
+    for flag in ("--config", "--command-config", "--file"):
+        assert Path(words[words.index(flag) + 1]).is_file()

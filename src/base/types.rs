@@ -32,6 +32,8 @@ pub mod rate_limits;
 #[doc(hidden)]
 pub mod retry_warning;
 #[doc(hidden)]
+pub mod shell;
+#[doc(hidden)]
 pub mod steps;
 #[doc(hidden)]
 pub mod work_count;

@@ -12,6 +12,7 @@ use std::time::Duration;
 use std::{env, io};
 
 use clap::Args;
+use ottla_base::types::shell;
 use ottla_chaos::engine::processes::how;
 use ottla_os::sys::NATIVE;
 use rustix::process::{Pid, Signal, kill_process};
@@ -242,7 +243,8 @@ impl Process {
     fn obituary(&self, status: ExitStatus) -> String {
         let (id, options) = (self.node.id, self.node.properties());
         let how = how(status);
-        format!("node {id} ended: {how}. To start it again: ottla --config {}", options.display())
+        let config = shell::flag("--config", &options.to_string_lossy());
+        format!("node {id} ended: {how}. To start it again: ottla {config}")
     }
 
     /// The last line of the node's log has the reason.

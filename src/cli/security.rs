@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
-use ottla_base::types::Uuid;
 use ottla_base::types::address::format_address;
+use ottla_base::types::{Uuid, shell};
 use ottla_config::config::authorizer::STANDARD_AUTHORIZER;
 use ottla_config::config::encoding;
 use ottla_config::config::listener::parse_address;
@@ -111,8 +111,8 @@ pub fn run(Command::Init(init): &Command) -> Result<(), Failure> {
 
         let data_dir = if there == here { here.join("data") } else { "/var/lib/ottla".into() };
         let command = format!(
-            "ottla --config {} --cluster-id={cluster_id}",
-            there.join("server.properties").display()
+            "ottla {} --cluster-id={cluster_id}",
+            shell::flag("--config", &there.join("server.properties").to_string_lossy())
         );
         let options = [node_options(id, node, &quorum, &data_dir), setup.options(&there)].concat();
         let text = format!("# Node {id}. It is started with: {command}\n{}", properties(&options));
@@ -158,9 +158,8 @@ pub fn run(Command::Init(init): &Command) -> Result<(), Failure> {
     if !starts.is_empty() {
         report += &format!("Start the nodes:\n{starts}");
     }
-    output::print_data(&format!(
-        "{report}Then:\n  ottla cluster describe --command-config {dir}/{ADMIN_FILE}"
-    ))
+    let admin_file = shell::flag("--command-config", &format!("{dir}/{ADMIN_FILE}"));
+    output::print_data(&format!("{report}Then:\n  ottla cluster describe {admin_file}"))
 }
 
 fn nodes_of(init: &Init) -> Result<Vec<Address>, Failure> {

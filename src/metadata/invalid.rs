@@ -5,7 +5,7 @@ use crate::config::substitute::Substitute;
 use crate::image::{ConfigResource, MetadataImage};
 use crate::quotas::{IP, QuotaEntity, QuotaKind, parse_address};
 use crate::security::acl::{Acl, Operation, Permission};
-use crate::types::NodeId;
+use crate::types::{NodeId, shell};
 
 /// Names and values may have 32 KiB each, and a report with several must fit into one string.
 const TEXT_BYTES_MAX: usize = 600;
@@ -68,25 +68,26 @@ fn of_option(
     let shown = if is_secret { "[hidden]" } else { stored };
 
     let flags = match resource.kind {
-        ConfigResource::TOPIC => format!("--topic {}", shell_word(&resource.name)),
-        ConfigResource::GROUP => format!("--group {}", shell_word(&resource.name)),
+        ConfigResource::TOPIC => shell::flag("--topic", &resource.name),
+        ConfigResource::GROUP => shell::flag("--group", &resource.name),
         _ if resource.name.is_empty() => "--all-brokers".to_owned(),
-        _ => format!("--broker {}", shell_word(&resource.name)),
+        _ => shell::flag("--broker", &resource.name),
     };
-    let key = shell_word(name);
+    let key = shell::last_argument(name);
     let (effect, mut command) = match substitute.value.as_deref() {
         None => ("it counts as not set".to_owned(), format!("ottla config unset {flags} {key}")),
         Some(value) if value == stored => {
             ("it may not work".to_owned(), format!("ottla config set {flags} {key}=VALUE"))
         }
         Some(value) => {
-            let value = shell_word(value);
+            let value = shell::word(value);
             (format!("{value} is in force"), format!("ottla config set {flags} {key}={value}"))
         }
     };
     if resource.kind == ConfigResource::CLIENT_METRICS {
         // Only Kafka's tools change subscriptions.
-        command = format!("kafka-client-metrics.sh --delete --name {}", shell_word(&resource.name));
+        command =
+            format!("kafka-client-metrics.sh --delete {}", shell::flag("--name", &resource.name));
     }
 
     let detail =
@@ -108,8 +109,8 @@ fn of_quota(entity: &QuotaEntity, key: &str, value: f64) -> Option<InvalidSettin
     };
 
     let flags = entity.0.iter().map(|(part, name)| match name {
-        Some(name) => format!("--{} {}", shell_word(part), shell_word(name)),
-        None => format!("--default-{}", shell_word(part)),
+        Some(name) => shell::flag(&format!("--{}", shell::word(part)), name),
+        None => format!("--default-{}", shell::word(part)),
     });
     Some(InvalidSetting::new(
         format!("the quota {key}={value} of {entity} {problem}"),
@@ -125,9 +126,9 @@ fn of_acl(acl: &Acl) -> InvalidSetting {
 
     // No filter names an unknown code, so the command may select further ACLs. It asks first.
     let mut command = format!(
-        "ottla acl delete --user {} --host {}",
-        shell_word(acl.principal()),
-        shell_word(acl.host())
+        "ottla acl delete {} {}",
+        shell::flag("--user", acl.principal()),
+        shell::flag("--host", acl.host())
     );
     if Operation::ALL.contains(&acl.operation()) {
         command.push_str(&format!(" --operation {}", acl.operation()));
@@ -137,13 +138,4 @@ fn of_acl(acl: &Acl) -> InvalidSetting {
         "the ACL \"{acl}\" cannot be read, and {effect}; delete it with --dry-run first, to see what else goes"
     );
     InvalidSetting::new(detail, command)
-}
-
-/// Quotes `text` where a shell would not take it as one word.
-fn shell_word(text: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-,:/".contains(&byte);
-    if !text.is_empty() && text.bytes().all(is_plain) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
 }

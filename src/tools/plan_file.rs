@@ -6,6 +6,7 @@ use std::path::Path;
 
 use ottla_admin::reassignment::Plan;
 use ottla_admin::reassignment::file::{self, Assignment};
+use ottla_base::types::shell;
 use ottla_config::config::encoding;
 
 use super::failure::Failure;
@@ -47,8 +48,7 @@ pub fn write(path: &Path, plan: &Plan) -> Result<(), Failure> {
     fs::write(path, render(plan))
         .map_err(|error| Failure::Other(format!("the plan is not saved in {name}: {error}")))?;
 
-    output::print_line(&format!(
-        "The plan is saved. To run it: ottla cluster reassign --file {name}"
-    ));
+    let file = shell::flag("--file", &path.to_string_lossy());
+    output::print_line(&format!("The plan is saved. To run it: ottla cluster reassign {file}"));
     Ok(())
 }

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use ottla_admin::words::plural;
+use ottla_base::types::shell;
 use serde::Serialize;
 
 use self::story::Story;
 use super::baseline::Baseline;
 use super::hazards;
 use super::plan::{Comparison, Plan};
-use super::report::shell_word;
 use super::run::{Ending, Outcome};
 use super::verdict::{Kind, Name, Swap, Violation, by_id, by_key, changes, swaps};
 use crate::history::Position;
@@ -61,7 +61,7 @@ pub fn explain(
             summary += &format!(", where {}", change.text());
             mistake += &format!(
                 " If the field may differ, add --ignore-field {}",
-                shell_word(&change.field)
+                shell::word(&change.field)
             );
         }
     }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use ottla_admin::words::{examples, plural};
+use ottla_base::types::shell;
 use ottla_tools::escape::visible;
 use ottla_tools::failure::Failure;
 use ottla_tools::output;
@@ -180,7 +181,7 @@ impl Finding {
         };
 
         let command = plan
-            .map(|plan| format!(": ottla chaos replay {}", shell_word(plan)))
+            .map(|plan| format!(": ottla chaos replay {}", shell::last_argument(plan)))
             .unwrap_or_default();
         format!(
             "{lead} failed in {} of {}{command}",
@@ -340,7 +341,10 @@ impl Report {
         } else if let Some(plan) =
             self.plan.as_ref().filter(|_| self.result == Verdict::Inconclusive)
         {
-            lines.push(format!("To see it again: ottla chaos replay {}", shell_word(plan)));
+            lines.push(format!(
+                "To see it again: ottla chaos replay {}",
+                shell::last_argument(plan)
+            ));
         }
 
         // A violation ends the search, so the gaps of its table say nothing.
@@ -379,12 +383,5 @@ pub fn check_directory(dir: &Path) -> Result<(), Failure> {
             Err(Failure::Usage(format!("{} is a file: name another --save-dir", file.display())))
         }
         None => Ok(()),
-    }
-}
-
-pub fn shell_word(text: &str) -> String {
-    match text.chars().all(|letter| letter.is_ascii_alphanumeric() || "/._-".contains(letter)) {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
     }
 }

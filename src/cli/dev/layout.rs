@@ -10,8 +10,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
-use ottla_base::types::Uuid;
 use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{Uuid, shell};
 use ottla_config::config::environment::option_name;
 use ottla_config::config::schemas;
 use ottla_storage::directory::meta_properties::{self, MetaProperties};
@@ -238,10 +238,10 @@ impl Layout {
         }
         let mut text = format!(
             "# Node {} of {}, written by `ottla dev` at each start.\n\
-             # By itself it is started with: ottla --config {}\n",
+             # By itself it is started with: ottla {}\n",
             node.id,
             self.nodes.len(),
-            node.properties().display()
+            shell::flag("--config", &node.properties().to_string_lossy())
         );
         text.push_str(&security::properties(&own));
         for option in define {

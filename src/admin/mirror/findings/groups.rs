@@ -13,6 +13,7 @@ use crate::mirror::trouble::{Failed, Step};
 use crate::mirror::{Clusters, Patterns, requests};
 use crate::offsets::Offsets;
 use crate::protocol::wire::Text;
+use crate::types::shell;
 use crate::words::examples;
 use crate::{Admin, Error, only};
 
@@ -174,8 +175,9 @@ async fn compare_queue(
         is_further_here |= is_waiting && own_start > Some(start);
         if own_start.is_none_or(|own| is_waiting && own < start) {
             has_waiting_jobs |= is_waiting;
-            seeks
-                .push(format!("`ottla group seek {name} --share -t {topic}:{index} --to {start}`"));
+            let group = shell::word(name);
+            let partition = shell::flag("-t", &format!("{topic}:{index}"));
+            seeks.push(format!("`ottla group seek {group} --share {partition} --to {start}`"));
         }
     }
 

@@ -9,6 +9,7 @@ use crate::env::clock::Clock;
 use crate::tiers::tiering::leader::LedManifest;
 use crate::tiers::tiering::{TierError, Tiering};
 use crate::types::cold::ColdCollect;
+use crate::types::shell;
 
 /// For the first answer of the store after a start.
 const ATTACH_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -90,8 +91,10 @@ fn damage_of(led: &LedManifest) -> Option<String> {
     let (end, error) = segments.find_map(|segment| {
         status.damaged.get(&segment.upload()).map(|error| (segment.end, error))
     })?;
+    let partition =
+        shell::last_argument(&format!("{}:{}", led.partition.topic, led.partition.index));
     Some(format!(
-        "{}: {error}; put it back, or give up the records with `ottla topic trim --before {end} {}:{}`",
-        led.partition, led.partition.topic, led.partition.index
+        "{}: {error}; put it back, or give up the records with `ottla topic trim --before {end} {partition}`",
+        led.partition
     ))
 }
