@@ -1,5 +1,6 @@
 """What an operator does in a first incident, with the default options. `test_remedies.py` has the printed remedies."""
 
+import json
 import re
 import shlex
 import subprocess
@@ -9,11 +10,13 @@ from pathlib import Path
 
 import batches
 import brokers
+import pki
 import pytest
 import shares
 import wire
 from clusters import Cluster, wait_until
 from commands import BINARY, metric, ottla, ottla_json, rows
+from metrics_page import TlsNode
 
 
 @pytest.fixture
@@ -222,3 +225,30 @@ def test_printed_commands_keep_a_path_in_one_word(node, tmp_path):
     words = [word for command in re.findall(r"ottla .*", printed) for word in shlex.split(command)]
     for flag in ("--config", "--command-config", "--file"):
         assert Path(words[words.index(flag) + 1]).is_file()
+
+
+@pytest.fixture
+def tls(keep, tmp_path):
+    """An authority, and the command that lists the topics of a node with its certificate."""
+    authority = pki.make(tmp_path, "CN=authority", is_ca=True)
+    node = keep(TlsNode(tmp_path / "node", authority.issue("CN=node", hosts=["localhost"]).pem, {})).start()
+    port = json.loads(node.ports_file.read_text())["listeners"]["SSL"].rsplit(":", 1)[1]
+    return authority, ["topic", "list", "-b", f"localhost:{port}", "-X", "security.protocol=ssl"]
+
+
+def test_a_directory_of_authorities_is_trusted_as_by_openssl(tls, tmp_path):
+    authority, command = tls
+    directory = tmp_path / "certs"
+    directory.mkdir()
+    command += ["-X", f"ssl.ca.location={directory}"]
+    assert "has no certificate" in ottla(None, *command, code=78).stderr
+
+    (directory / "README").write_bytes(b"\xff no certificate")
+    (directory / "gone.pem").symlink_to("nowhere")
+    (directory / "ours.pem").write_bytes(authority.pem.read_bytes().replace(b"\n", b"\r\n"))
+    ottla(None, *command)
+
+    (directory / "0badcafe.0").symlink_to(pki.make(tmp_path, "CN=other", is_ca=True).certificate_file)
+    ottla(None, *command, code=6)
+    (directory / "0badcafe.1").symlink_to("ours.pem")
+    ottla(None, *command)

@@ -19,6 +19,8 @@ use crate::security::secret::Secret;
 use crate::security::tls::settings::TlsSettings;
 use crate::security::tls::{self, FILE_BYTES_MAX, TlsError};
 
+mod authorities;
+
 const PROTOCOL: &str = "security.protocol";
 
 /// The default is PLAINTEXT. Cheap to clone.
@@ -124,7 +126,12 @@ impl StoreFiles {
     async fn read<E: Env>(env: &E, settings: &TlsSettings) -> StoreFiles {
         let mut files = BTreeMap::new();
         for path in settings.paths() {
-            let bytes = env.disk().read_foreign(Path::new(path), FILE_BYTES_MAX + 1).await;
+            let mut bytes = env.disk().read_foreign(Path::new(path), FILE_BYTES_MAX + 1).await;
+            let is_directory =
+                bytes.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::IsADirectory);
+            if is_directory && settings.authority_path() == Some(path) {
+                bytes = authorities::read_directory(env, Path::new(path)).await;
+            }
             files
                 .insert(path.to_owned(), bytes.map(Secret::new).map_err(|error| error.to_string()));
         }

@@ -184,6 +184,12 @@ impl TlsSettings {
         self.own.iter().chain(&self.trusted).chain(&self.revoked).filter_map(Source::path)
     }
 
+    /// The one path that may name a directory, as in librdkafka.
+    #[doc(hidden)]
+    pub fn authority_path(&self) -> Option<&str> {
+        self.trusted.iter().find(|source| source.key == "ssl.ca.location")?.path()
+    }
+
     pub fn has_truststore(&self) -> bool {
         !self.trusted.is_empty()
     }
