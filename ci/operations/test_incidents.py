@@ -252,3 +252,12 @@ def test_a_directory_of_authorities_is_trusted_as_by_openssl(tls, tmp_path):
     ottla(None, *command, code=6)
     (directory / "0badcafe.1").symlink_to("ours.pem")
     ottla(None, *command)
+
+
+def test_the_authorities_of_ssl_cert_file_count_without_a_truststore(tls, tmp_path, monkeypatch):
+    authority, command = tls
+    ottla(None, *command, code=6)
+
+    monkeypatch.setenv("SSL_CERT_FILE", str(authority.certificate_file))
+    ottla(None, *command)
+    ottla(None, *command, "-X", f"ssl.ca.location={pki.make(tmp_path, 'CN=other', is_ca=True).certificate_file}", code=6)

@@ -322,10 +322,11 @@ fn read_trusted(
     let store = settings.trust_password.as_ref().map(Secret::expose_text);
     let passwords = Passwords { store, ..Passwords::default() };
     let Some(source) = settings.trusted.first() else {
-        let mut paths = settings.system_authorities().iter();
-        let of_system =
-            paths.find_map(|path| Store::read(read(path).ok()?.expose(), passwords).ok());
-        return Ok(of_system.unwrap_or_default().trusted);
+        // As with OpenSSL, such a file that cannot be read is passed over.
+        let open = |path: &str| Store::read(read(path).ok()?.expose(), passwords).ok();
+        let of_system = settings.system_authorities().iter().find_map(|path| open(path));
+        let further = settings.further_authorities.as_deref().and_then(open);
+        return Ok(of_system.into_iter().chain(further).flat_map(|store| store.trusted).collect());
     };
 
     let trusted = read_stores(&settings.trusted, passwords, read)?.trusted;

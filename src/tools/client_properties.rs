@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use ottla_client::client::security::{ClientSecurity, SecurityError};
 use ottla_config::config::properties::Property;
 use ottla_config::config::variable::VariableError;
 use ottla_config::config::{encoding, properties, variable};
+use ottla_os::TokioEnv;
 use ottla_security::sasl::jaas::JaasFile;
 
 use self::merge::canonical;
@@ -76,6 +78,14 @@ pub fn read(flags: &mut Flags) -> Result<BTreeMap<String, String>, Failure> {
     }
     flags.client_id = found.get("client.id").map(|id| id.trim().to_owned());
     Ok(found)
+}
+
+/// TLS and the login. `SSL_CERT_FILE` counts, as for clients that are built on OpenSSL.
+pub async fn security(
+    env: &TokioEnv,
+    properties: &BTreeMap<String, String>,
+) -> Result<ClientSecurity, SecurityError> {
+    ClientSecurity::open_trusting(env, properties, std::env::var("SSL_CERT_FILE").ok()).await
 }
 
 /// Lays one source over the earlier ones, with the JAAS file that it names.

@@ -11,11 +11,10 @@ use ottla_admin::mirror::trouble::Failed;
 use ottla_admin::mirror::{Clusters, Patterns, Settings, status, verify};
 use ottla_admin::words::{examples, plural};
 use ottla_admin::{Admin, Error, cluster};
-use ottla_client::client::security::ClientSecurity;
 use ottla_client::client::{Client, ClientOptions};
 use serde::Serialize;
 
-use super::client_properties::SERVERS;
+use super::client_properties::{self, SERVERS};
 use super::escape::visible;
 use super::failure::Failure;
 use super::refusal::{self, CHECK_FAILED, CONFLICT, NO_ANSWER, NOT_ALLOWED, NOT_FOUND, OrFail};
@@ -177,7 +176,7 @@ async fn connect(session: &Session, from: &str) -> Result<Clusters, Failure> {
     };
 
     let env = session.client.env();
-    let security = ClientSecurity::open(env, &properties).await;
+    let security = client_properties::security(env, &properties).await;
     let security =
         security.map_err(|error| Failure::Config(vec![format!("profile {from}: {error}")]))?;
     let source = Client::new(env.clone(), options).with_failover().with_security(security);

@@ -13,7 +13,6 @@ use clap::parser::ValueSource;
 use clap::{Arg, Args, Command};
 use ottla_admin::Admin;
 use ottla_client::client::pool::Address;
-use ottla_client::client::security::ClientSecurity;
 use ottla_client::client::{Client, ClientOptions};
 use ottla_config::config::listener::parse_address;
 use ottla_config::config::unit::duration;
@@ -232,7 +231,7 @@ fn open(flags: &Flags) -> Result<(Runtime, Session), Failure> {
     let env = TokioEnv::new(runtime.handle().clone());
     let mut flags = flags.clone();
     let properties = client_properties::read(&mut flags)?;
-    let security = runtime.block_on(ClientSecurity::open(&env, &properties));
+    let security = runtime.block_on(client_properties::security(&env, &properties));
     let security = security.map_err(|error| Failure::Config(vec![error.to_string()]))?;
     let mut session = Session::new(env, &flags, Box::new(io::stdin()), Box::new(io::stdout()));
     session.client = session.client.with_security(security);

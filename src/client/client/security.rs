@@ -47,10 +47,22 @@ impl ClientSecurity {
         env: &E,
         properties: &BTreeMap<String, String>,
     ) -> Result<ClientSecurity, SecurityError> {
+        ClientSecurity::open_trusting(env, properties, None).await
+    }
+
+    /// As `open`. Unless the properties name a truststore, the file `authorities` is trusted, too.
+    #[doc(hidden)]
+    pub async fn open_trusting<E: Env>(
+        env: &E,
+        properties: &BTreeMap<String, String>,
+        authorities: Option<String>,
+    ) -> Result<ClientSecurity, SecurityError> {
         let protocol = protocol(properties)?;
         let mut security = ClientSecurity::default();
         if protocol.has_tls() {
-            let stores = open_stores(env, TlsSettings::of_client(properties)?).await?;
+            let settings =
+                TlsSettings::of_client(properties)?.with_further_authorities(authorities);
+            let stores = open_stores(env, settings).await?;
             security = security.with_tls(TlsClient::new(stores.client_config()));
         }
         if protocol.has_sasl() {

@@ -71,6 +71,8 @@ impl Source {
 pub struct TlsSettings {
     pub(super) own: Vec<Source>,
     pub(super) trusted: Vec<Source>,
+    /// A file that is trusted beside the authorities of the system, unless there is a truststore.
+    pub(super) further_authorities: Option<String>,
     pub(super) revoked: Option<Source>,
     pub(super) store_password: Option<Secret>,
     pub(super) key_password: Option<Secret>,
@@ -159,6 +161,7 @@ impl TlsSettings {
         Ok(TlsSettings {
             own: OWN_KEYS.into_iter().filter_map(source).collect(),
             trusted: TRUST_KEYS.into_iter().filter_map(source).collect(),
+            further_authorities: None,
             revoked: source("ssl.crl.location"),
             store_password: get("ssl.keystore.password").map(Secret::new),
             key_password: get("ssl.key.password").map(Secret::new),
@@ -175,7 +178,15 @@ impl TlsSettings {
 
     /// The files that `Credentials::open` may ask for.
     pub fn paths(&self) -> Vec<&str> {
-        self.named_paths().chain(self.system_authorities().iter().copied()).collect()
+        let of_system = self.system_authorities().iter().copied();
+        self.named_paths().chain(of_system).chain(self.further_authorities.as_deref()).collect()
+    }
+
+    /// For the file that `SSL_CERT_FILE` names.
+    #[doc(hidden)]
+    pub fn with_further_authorities(mut self, path: Option<String>) -> TlsSettings {
+        self.further_authorities = path.filter(|_| !self.has_truststore());
+        self
     }
 
     /// The files that the options name.
