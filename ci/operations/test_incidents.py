@@ -261,3 +261,8 @@ def test_the_authorities_of_ssl_cert_file_count_without_a_truststore(tls, tmp_pa
     monkeypatch.setenv("SSL_CERT_FILE", str(authority.certificate_file))
     ottla(None, *command)
     ottla(None, *command, "-X", f"ssl.ca.location={pki.make(tmp_path, 'CN=other', is_ca=True).certificate_file}", code=6)
+
+
+def test_a_login_without_a_password_names_the_keys_of_librdkafka():
+    login = ["-X", "security.protocol=sasl_plaintext", "-X", "sasl.mechanisms=PLAIN", "-X", "sasl.username=app"]
+    assert "sasl.password: a login needs" in ottla(None, "topic", "list", *login, code=78).stderr

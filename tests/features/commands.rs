@@ -173,7 +173,7 @@ fn the_file_of_a_kafka_tool_replaces_that_of_the_variable_if_it_names_a_protocol
 
     list(&secure, "request.timeout.ms=60000").succeeds();
     list(&secure, "security.protocol=SASL_SSL\nsasl.mechanism=SCRAM-SHA-512")
-        .fails(1, "a username");
+        .fails(1, "sasl.username");
     list(&secure, &format!("bootstrap.servers={}", secure.address())).succeeds();
     list(&open, "security.protocol=PLAINTEXT").succeeds();
     list(&secure, "java.security.auth.login.config=missing.conf").fails(1, "missing.conf");

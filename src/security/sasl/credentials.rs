@@ -93,6 +93,7 @@ impl Credentials {
     ) -> Result<Self, SettingError> {
         lookup.check_class("sasl.login.callback.handler.class", &LOGIN_HANDLERS)?;
         let modules = lookup.modules(file)?.unwrap_or_default();
+        let has_no_module = modules.is_empty();
         let of = |wanted: Kind| modules.iter().find(|(kind, _)| *kind == wanted).map(|(_, it)| it);
         // In Java either module gives its user to either mechanism.
         let account = |first: Kind, second: Kind| {
@@ -103,6 +104,13 @@ impl Credentials {
             match (value("username", "sasl.username"), value("password", "sasl.password")) {
                 (Some(user), Some(password)) => {
                     Ok((user.to_owned(), Secret::new(password), module))
+                }
+                // Without a module, the properties may be those of librdkafka.
+                (user, _) if has_no_module && matches!(lookup, Lookup::Client(_)) => {
+                    Err(SettingError::new(
+                        if user.is_none() { "sasl.username" } else { "sasl.password" },
+                        "a login needs sasl.username and sasl.password, or both in sasl.jaas.config",
+                    ))
                 }
                 _ => Err(SettingError::new(
                     &lookup.jaas_key(),
