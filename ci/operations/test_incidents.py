@@ -1,5 +1,6 @@
 """What an operator does in a first incident, with the default options. `test_remedies.py` has the printed remedies."""
 
+import http.client
 import json
 import re
 import shlex
@@ -15,7 +16,7 @@ import pytest
 import shares
 import wire
 from clusters import Cluster, wait_until
-from commands import BINARY, metric, ottla, ottla_json, rows
+from commands import BINARY, http_url, metric, ottla, ottla_json, rows
 from metrics_page import TlsNode
 
 
@@ -266,3 +267,17 @@ def test_the_authorities_of_ssl_cert_file_count_without_a_truststore(tls, tmp_pa
 def test_a_login_without_a_password_names_the_keys_of_librdkafka():
     login = ["-X", "security.protocol=sasl_plaintext", "-X", "sasl.mechanisms=PLAIN", "-X", "sasl.username=app"]
     assert "sasl.password: a login needs" in ottla(None, "topic", "list", *login, code=78).stderr
+
+
+def test_a_load_balancer_may_ask_for_health_with_options(node):
+    node.settings = {"http.listener": "127.0.0.1:0"}
+    address = http_url(node.start()).removeprefix("http://").rstrip("/")
+
+    def status(method, path):
+        with closing(http.client.HTTPConnection(address)) as connection:
+            connection.request(method, path)
+            return connection.getresponse().status
+
+    for path in ("/livez", "/readyz", "/readyz/caught-up"):
+        wait_until(lambda path=path: status("OPTIONS", path) == 200, 20)
+        assert status("POST", path) == 405

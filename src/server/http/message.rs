@@ -53,6 +53,11 @@ impl Request {
         self.head.uri.path()
     }
 
+    /// As `refuse_unless_get`, for a health check. HAProxy sends OPTIONS by default.
+    pub fn refuse_unless_probe(&self) -> Option<Response> {
+        self.refuse_unless_get().filter(|_| self.head.method != Method::OPTIONS)
+    }
+
     /// The refusal for a path that can only be read, if this request does something else.
     pub fn refuse_unless_get(&self) -> Option<Response> {
         if matches!(self.head.method, Method::GET | Method::HEAD) {

@@ -76,16 +76,16 @@ impl Health {
     pub(super) fn livez(&self, request: &Request) -> Response {
         let reasons = Vec::from_iter(self.stage().reason());
         let answer = || json(StatusCode::OK, &json!({ "status": "live", "reasons": reasons }));
-        request.refuse_unless_get().unwrap_or_else(answer)
+        request.refuse_unless_probe().unwrap_or_else(answer)
     }
 
     pub(super) fn readyz(&self, request: &Request) -> Response {
-        request.refuse_unless_get().unwrap_or_else(|| readiness(&self.reasons()))
+        request.refuse_unless_probe().unwrap_or_else(|| readiness(&self.reasons()))
     }
 
     /// As `readyz`, for a broker that must also have caught up since its start.
     pub(super) fn caught_up(&self, request: &Request) -> Response {
-        request.refuse_unless_get().unwrap_or_else(|| {
+        request.refuse_unless_probe().unwrap_or_else(|| {
             let mut reasons = self.reasons();
             if reasons.is_empty() {
                 let check = self.catch_up.get().expect("it is set before the node runs");
