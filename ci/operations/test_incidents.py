@@ -281,3 +281,14 @@ def test_a_load_balancer_may_ask_for_health_with_options(node):
     for path in ("/livez", "/readyz", "/readyz/caught-up"):
         wait_until(lambda path=path: status("OPTIONS", path) == 200, 20)
         assert status("POST", path) == 405
+
+
+def test_an_acl_or_a_quota_for_a_mistyped_user_warns(node):
+    node.settings = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users": "User:ANONYMOUS"}
+    commands = (["acl", "allow", "--topic", "orders", "--producer"], ["quota", "set", "producer_byte_rate=1MiB"])
+    assert ottla(node.start(), *commands[0], "--user", "CN=app").stderr == ""
+
+    ottla(node, "user", "add", "billing")
+    for command in commands:
+        assert re.search(r"no user .biling. \(did you mean .billing.", ottla(node, *command, "--user", "biling").stderr)
+        assert ottla(node, *command, "--user", "billing").stderr == ""

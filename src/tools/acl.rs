@@ -17,6 +17,7 @@ use super::escape::quoted;
 use super::failure::Failure;
 use super::refusal::{CHECK_FAILED, NOT_FOUND, OrFail};
 use super::session::{Flags, Session};
+use super::user;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -290,6 +291,9 @@ async fn add(
     }
     if !dry_run {
         acls::create(&session.admin, &acls).await.or_fail("ACLs not added")?;
+    }
+    if let Some(name) = &selection.user {
+        user::warn_if_unknown(&session.admin, name).await;
     }
     Ok((acls, dry_run.then_some("Nothing was changed. These ACLs would be added:")))
 }

@@ -12,6 +12,7 @@ use super::escape::quoted;
 use super::failure::Failure;
 use super::refusal::{NOT_FOUND, OrFail};
 use super::session::{Flags, Session};
+use super::user;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -157,6 +158,10 @@ pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failu
             session.output.rows(COLUMNS, &rows.collect::<Vec<_>>())
         }
         Command::Set { entity, assignments, dry_run } => {
+            if let Some(name) = &entity.user {
+                user::warn_if_unknown(&session.admin, name).await;
+            }
+
             let changes = assignments.iter().map(|(kind, value)| (kind.key(), Some(*value)));
             alter(&mut session, &entity.required()?, &changes.collect::<Vec<_>>(), dry_run).await
         }

@@ -3,13 +3,17 @@
 use std::io::Read;
 
 use clap::{Args, Subcommand};
+use ottla_admin::Admin;
 use ottla_admin::users::{self, Password};
+use ottla_config::config::suggest;
+use ottla_security::acl::WILDCARD;
 use ottla_security::sasl::scram::{self, Hash};
 use ottla_security::secret::Secret;
 use serde::Serialize;
 
 use super::escape::quoted;
 use super::failure::Failure;
+use super::output;
 use super::refusal::{CONFLICT, NOT_FOUND, OrFail};
 use super::session::{Flags, Session};
 
@@ -203,4 +207,20 @@ async fn existing(session: &mut Session, name: &str) -> Result<Vec<Hash>, Failur
 
 async fn hashes_of(session: &mut Session, name: &str) -> Result<Vec<Hash>, Failure> {
     Ok(users::credentials(&session.admin, name).await.or_fail(NOT_READ)?.into_keys().collect())
+}
+
+/// Warns of a name that may be mistyped. Brokers know only the users of SCRAM, so a cluster without
+/// any gets no warning, and neither does a user who may not list them.
+pub(super) async fn warn_if_unknown(admin: &Admin, name: &str) {
+    let known = users::describe(admin, None).await.unwrap_or_default();
+    if known.is_empty() || known.contains_key(name) || [WILDCARD, "ANONYMOUS"].contains(&name) {
+        return;
+    }
+
+    let nearest = suggest::nearest_of(name, known.keys().map(String::as_str));
+    let hint = nearest.map(|near| format!(" (did you mean {}?)", quoted(near))).unwrap_or_default();
+    output::warn(&format!(
+        "`ottla user list` has no user {}{hint}. That is fine if it is added later, or does not log in with SCRAM",
+        quoted(name)
+    ));
 }
