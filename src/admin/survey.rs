@@ -142,6 +142,14 @@ impl Survey {
         (replica.last_fetch_timestamp >= 0).then(|| (now - replica.last_fetch_timestamp).max(0))
     }
 
+    /// Whether some voters are brokers, and others are not. At a cluster's first start, those others
+    /// may be brokers that have not registered yet.
+    pub fn has_mixed_voters(&self) -> bool {
+        let is_broker =
+            |voter: &ReplicaState| self.brokers.iter().any(|broker| broker.id == voter.replica_id);
+        self.voters().iter().any(is_broker) && !self.voters().iter().all(is_broker)
+    }
+
     pub fn has_majority(&self) -> bool {
         self.live_voters.len() * 2 > self.voters().len()
     }
@@ -220,6 +228,17 @@ mod tests {
             backup_age_ms: None,
             is_backup_behind: false,
         }
+    }
+
+    #[test]
+    fn voters_are_mixed_until_all_or_none_of_them_are_brokers() {
+        let mut survey = with_observer(fetched(3, 0));
+        assert!(survey.has_mixed_voters());
+
+        survey.brokers.push(RegisteredBroker { id: 1, ..survey.brokers[0].clone() });
+        assert!(!survey.has_mixed_voters());
+        survey.brokers.clear();
+        assert!(!survey.has_mixed_voters());
     }
 
     #[test]

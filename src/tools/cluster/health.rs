@@ -22,6 +22,7 @@ use crate::session::Session;
 use crate::table::Printer;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const REGISTRATION_WAIT: Duration = Duration::from_secs(2);
 
 #[derive(Args, Clone, Debug)]
 pub struct Wait {
@@ -104,6 +105,7 @@ async fn check(
 ) -> Result<(), Failure> {
     let began = Instant::now();
     let bar = progress::waiting();
+    let mut has_awaited_registrations = false;
     let health = loop {
         let found = examine(&session.admin, stop).await.or_fail("the cluster cannot be checked");
         let reason = match &found {
@@ -111,6 +113,16 @@ async fn check(
             Err(failure) => (failure.code() == NO_ANSWER).then(|| failure.to_string()),
         };
         let waits = wait.wait.is_some_and(|limit| limit.is_none_or(|it| began.elapsed() < it));
+
+        // A node votes a moment before it registers as a broker, and the metadata does not tell its
+        // roles. So a cluster that starts for the first time may look whole with one broker.
+        let may_lack_brokers = found.as_ref().is_ok_and(|health| health.survey.has_mixed_voters());
+        if waits && reason.is_none() && may_lack_brokers && !has_awaited_registrations {
+            has_awaited_registrations = true;
+            sleep(REGISTRATION_WAIT).await;
+            continue;
+        }
+
         let Some(reason) = reason.filter(|_| waits) else { break found? };
         bar.set_message(visible(&reason));
         sleep(POLL_INTERVAL).await;
