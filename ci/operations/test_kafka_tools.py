@@ -205,3 +205,16 @@ def test_kafka_storage(java, tmp_path):
     assert "already formatted" in ottla(None, *command, code=1).stderr
     ours, theirs = both("storage", "info", "-c", config)
     assert ours == theirs and "node.id=1" in ours
+
+
+def test_the_formatter_of_offsets(new_broker, java):
+    node = new_broker({"offsets.topic.num.partitions": 1}).start()
+    ottla(node, "produce", "orders", stdin="a\nb\n")
+    ottla(node, "consume", "orders", "-g", 'the "billing"', "-e")
+    ottla(node, "group", "delete", 'the "billing"', "--yes")
+
+    formatter = "org.apache.kafka.tools.consumer.OffsetsMessageFormatter"
+    flags = ["--topic", "__consumer_offsets", "--from-beginning", "--timeout-ms", "8000", "--formatter", formatter]
+    ours, kafkas = both("console-consumer", "--bootstrap-server", node.address, *flags, ignored="\n")
+    assert ours == kafkas
+    assert '"offset":2' in ours and '"value":null' in ours

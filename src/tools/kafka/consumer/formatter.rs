@@ -10,8 +10,12 @@ use crate::kafka::error::{Error, fail};
 use crate::kafka::java;
 use crate::kafka::properties::{Properties, invalid};
 
-/// The names that the default formatter and the one without output have had.
-const CLASSES: [&str; 4] = [
+mod offsets;
+
+const OFFSETS_CLASS: &str = "org.apache.kafka.tools.consumer.OffsetsMessageFormatter";
+/// With the names that the default formatter and the one without output have had.
+const CLASSES: [&str; 5] = [
+    OFFSETS_CLASS,
     "org.apache.kafka.tools.consumer.DefaultMessageFormatter",
     "kafka.tools.DefaultMessageFormatter",
     "org.apache.kafka.tools.consumer.NoOpMessageFormatter",
@@ -29,7 +33,7 @@ pub struct Flags {
     /// A file of such properties
     #[arg(long, value_name = "FILE")]
     formatter_config: Option<PathBuf>,
-    /// The default formatter, or the one that prints nothing
+    /// DefaultMessageFormatter, NoOpMessageFormatter or OffsetsMessageFormatter, in org.apache.kafka.tools.consumer
     #[arg(long, value_name = "CLASS", value_parser = CLASSES, hide_possible_values = true)]
     formatter: Option<String>,
     /// One of Kafka's deserializers for strings and numbers
@@ -79,6 +83,8 @@ const DESERIALIZERS: [(&str, Deserializer); 8] = [
 ];
 
 pub struct Formatter {
+    /// The records are those of `__consumer_offsets`, and the other fields do not count.
+    shows_offsets: bool,
     fields: Vec<Field>,
     field_separator: String,
     line_separator: String,
@@ -106,6 +112,7 @@ impl Formatter {
         }
         let mut text = |key, default: &str| all.take_exact(key).unwrap_or(default.to_owned());
         let formatter = Formatter {
+            shows_offsets: flags.formatter.as_deref() == Some(OFFSETS_CLASS),
             fields,
             field_separator: text("key.separator", "\t"),
             line_separator: text("line.separator", "\n"),
@@ -126,6 +133,10 @@ impl Formatter {
         is_log_append_time: bool,
         out: &mut Vec<u8>,
     ) -> Result<(), Error> {
+        if self.shows_offsets {
+            return offsets::write(record, out);
+        }
+
         let length = out.len();
         for (index, field) in self.fields.iter().enumerate() {
             if self.write_field(*field, record, is_log_append_time, out).is_none() {
