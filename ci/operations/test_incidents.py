@@ -212,7 +212,7 @@ def test_a_producer_that_pauses_loses_nothing_to_a_closed_connection(node):
         for count, record in enumerate(("first", "second"), 1):
             print(record, file=producer.stdin, flush=True)
             wait_until(lambda count=count: ottla_json(node, "topic", "offsets", "orders")["end_offset"] == count, 20)
-            wait_until(lambda: metric(node, "ottla_connections") == 0)
+            wait_until(lambda: metric(node, "kafka_server_socket_server_metrics_connection_count") == 0)
     assert producer.returncode == 0
 
 
@@ -231,9 +231,9 @@ def test_printed_commands_keep_a_path_in_one_word(node, tmp_path):
 @pytest.fixture
 def tls(keep, tmp_path):
     """An authority, and the command that lists the topics of a node with its certificate."""
-    authority = pki.make(tmp_path, "CN=authority", is_ca=True)
-    node = keep(TlsNode(tmp_path / "node", authority.issue("CN=node", hosts=["localhost"]).pem, {})).start()
-    port = json.loads(node.ports_file.read_text())["listeners"]["SSL"].rsplit(":", 1)[1]
+    authority = pki.make(tmp_path, "CN=authority", is_authority=True)
+    node = keep(TlsNode(tmp_path / "node", authority.issue("CN=node").pem, {})).start()
+    port = json.loads(node.ports_file.read_text())["listeners"][1]["address"].rsplit(":", 1)[1]
     return authority, ["topic", "list", "-b", f"localhost:{port}", "-X", "security.protocol=ssl"]
 
 
@@ -249,7 +249,7 @@ def test_a_directory_of_authorities_is_trusted_as_by_openssl(tls, tmp_path):
     (directory / "ours.pem").write_bytes(authority.pem.read_bytes().replace(b"\n", b"\r\n"))
     ottla(None, *command)
 
-    (directory / "0badcafe.0").symlink_to(pki.make(tmp_path, "CN=other", is_ca=True).certificate_file)
+    (directory / "0badcafe.0").symlink_to(pki.make(tmp_path, "CN=other", is_authority=True).certificate_file)
     ottla(None, *command, code=6)
     (directory / "0badcafe.1").symlink_to("ours.pem")
     ottla(None, *command)
@@ -261,7 +261,7 @@ def test_the_authorities_of_ssl_cert_file_count_without_a_truststore(tls, tmp_pa
 
     monkeypatch.setenv("SSL_CERT_FILE", str(authority.certificate_file))
     ottla(None, *command)
-    ottla(None, *command, "-X", f"ssl.ca.location={pki.make(tmp_path, 'CN=other', is_ca=True).certificate_file}", code=6)
+    ottla(None, *command, "-X", f"ssl.ca.location={pki.make(tmp_path, 'CN=other', is_authority=True).certificate_file}", code=6)
 
 
 def test_a_login_without_a_password_names_the_keys_of_librdkafka():
