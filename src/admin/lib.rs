@@ -17,7 +17,7 @@
 //! 1. [`Admin`], in this file, sends requests: once, with retries, or to many brokers side by side.
 //! 2. `cluster`, `coordinators`, `offsets`, `logs` and `disks` find the facts that most operations need.
 //! 3. Each kind of resource has a file: `topics`, `options`, `groups`, `queues`, `transactions`,
-//!    `acls`, `users`, `quotas` and `schemas`.
+//!    `acls`, `users`, `quotas`, `clients` and `schemas`.
 //! 4. `reassignment` plans and carries out moves of replicas, and `voters` changes the quorum.
 //!    `survey` finds out which nodes are up, and `visibility` whether topics are hidden.
 //! 5. `health` joins what the metadata shows with what each broker reports (`broker/trouble`).
@@ -54,6 +54,7 @@ use crate::types::cold::ColdCollect;
 use crate::types::{Instant, NodeId};
 
 pub mod acls;
+pub mod clients;
 pub mod cluster;
 pub mod coordinators;
 pub mod disks;

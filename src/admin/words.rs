@@ -10,6 +10,18 @@ pub fn plural(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
+/// `now`, `20 seconds ago`, `3 hours ago`
+pub fn ago(age_ms: u64) -> String {
+    let (count, unit) = match age_ms / 1000 {
+        ..2 => return "now".to_owned(),
+        seconds @ 2..60 => (seconds, "second"),
+        seconds @ 60..3600 => (seconds / 60, "minute"),
+        seconds @ 3600..172_800 => (seconds / 3600, "hour"),
+        seconds => (seconds / 86_400, "day"),
+    };
+    format!("{} ago", plural(count as usize, unit))
+}
+
 /// The first few names: `a-0, a-1, a-2, ...`
 pub fn examples(names: impl IntoIterator<Item = String>) -> String {
     const SHOWN_MAX: usize = 3;
