@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use self::meter::{ConnectionThrottle, Meter};
 use crate::broker::Broker;
+use crate::broker::clients::ConnectionRecord;
 use crate::broker::suspended_fetches::FetchMemory;
 use crate::client::envelope::Caller;
 use crate::config::listener::ListenerRole;
@@ -45,6 +46,7 @@ mod alter_share_group_offsets;
 mod api_versions;
 pub mod authorization;
 mod broker_loggers;
+mod clients;
 pub mod console;
 mod consumer_group_describe;
 mod consumer_group_heartbeat;
@@ -134,6 +136,8 @@ pub struct ClientInfo {
     pub heartbeat: Mutex<Option<HeartbeatGuard>>,
     pub throttle: ConnectionThrottle,
     pub share_sessions: share_member::ConnectionSessions,
+    /// What the connection has done, for `ottla client list`.
+    pub record: Arc<ConnectionRecord>,
     refused_batches: Mutex<produce::refusals::Refusals>,
     /// It never changes: a second login must be that of the same principal.
     principal: Principal,
@@ -151,6 +155,7 @@ impl ClientInfo {
             heartbeat,
             throttle,
             share_sessions,
+            record: Arc::default(),
             refused_batches: Mutex::default(),
             principal,
             response_bytes_max: None,
@@ -302,6 +307,9 @@ pub fn handle_with(
         Ok(frame) => frame,
         Err(error) => return Stage::Answered(Response::Close(RequestError::InvalidHeader(error))),
     };
+    if let Some(client_id) = &frame.client_id {
+        client.record.on_client_id(client_id);
+    }
     let names_leaders = matches!(
         frame.api,
         ApiKey::Metadata | ApiKey::DescribeTopicPartitions | ApiKey::FindCoordinator

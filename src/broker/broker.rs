@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
 use self::client_throttle::ClientThrottle;
+use self::clients::ClientTable;
 use self::empty_responses::EmptyResponses;
 use self::fetch_sessions::cache::FetchSessionCache;
 use self::open_connections::OpenConnections;
@@ -56,6 +57,7 @@ use crate::types::log_limiter::LogLimiter;
 use crate::types::{BrokerEpoch, Instant, NodeId, Offset, TopicId};
 
 pub(crate) mod client_throttle;
+pub mod clients;
 mod config_warnings;
 pub mod console;
 pub(crate) mod empty_responses;
@@ -127,6 +129,7 @@ pub struct Broker {
     queues: Arc<Queues>,
     recently_fenced: Mutex<RecentlyFenced>,
     open_connections: OpenConnections,
+    clients: ClientTable,
     /// When this broker last began to lead a partition.
     leadership_gained: watch::Sender<Option<Instant>>,
     /// The controller should learn of a directory at once.
@@ -249,6 +252,10 @@ impl Broker {
 
     pub fn open_connections(&self) -> &OpenConnections {
         &self.open_connections
+    }
+
+    pub fn clients(&self) -> &ClientTable {
+        &self.clients
     }
 
     /// Whether this broker cannot follow the metadata, and must assume that leaders have changed meanwhile.

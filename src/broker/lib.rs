@@ -13,7 +13,8 @@
 //! - `tiers` moves records to the object store and back, for tiered topics and backups.
 //! - `queues` serves share groups.
 //! - `broker` holds these parts, and `broker/lifecycle` passes each new image to them.
-//!   `broker/metrics` computes what is not counted, when a scrape asks.
+//!   `broker/metrics` computes what is not counted, when a scrape asks. `broker/clients` knows who
+//!   is connected.
 //! - `api` has one file for each API, named as the protocol names it; what the controller decides
 //!   has its file in `controller`. `api/table` lists the APIs with their versions, listeners and
 //!   permissions, and `api/private_table` Ottla's own protocols.

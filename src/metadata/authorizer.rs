@@ -6,7 +6,7 @@
 
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwapOption;
 
@@ -161,7 +161,8 @@ impl Authorizer {
             return Access::ALL;
         }
         let (authorizer, acls) = (self.clone(), self.acls());
-        Access(Some(Box::new(Checks { authorizer, acls, subject, api, now: now() })))
+        let checks = Checks { authorizer, acls, subject, api, now: now(), observer: None };
+        Access(Some(Box::new(checks)))
     }
 }
 
@@ -177,6 +178,21 @@ struct Checks {
     subject: Subject,
     api: &'static str,
     now: Instant,
+    /// Weak, because a group keeps the access of a member longer than its connection lives.
+    observer: Option<Weak<dyn DenialObserver>>,
+}
+
+/// Learns of each refusal that the audit log gets for one sender.
+pub trait DenialObserver: Send + Sync {
+    fn on_denied(&self, denial: &Denial<'_>);
+}
+
+pub struct Denial<'a> {
+    pub api: &'static str,
+    pub operation: Operation,
+    pub kind: ResourceType,
+    pub name: &'a str,
+    pub at: Instant,
 }
 
 /// Two requests with the same key are allowed the same.
@@ -191,6 +207,14 @@ impl Access {
     pub fn with_acls(mut self, acls: &Acls) -> Access {
         if let Some(checks) = &mut self.0 {
             checks.acls = Some(acls.clone());
+        }
+        self
+    }
+
+    pub fn observed_by<O: DenialObserver + 'static>(mut self, observer: &Arc<O>) -> Access {
+        if let Some(checks) = &mut self.0 {
+            let observer: Weak<O> = Arc::downgrade(observer);
+            checks.observer = Some(observer);
         }
         self
     }
@@ -302,6 +326,10 @@ impl Checks {
             reason: &verdict.to_string(),
         };
         self.authorizer.audit.refused(self.now, &refusal);
+
+        if let Some(observer) = self.observer.as_ref().and_then(Weak::upgrade) {
+            observer.on_denied(&Denial { api: self.api, operation, kind, name, at: self.now });
+        }
         Err(kind.refusal())
     }
 }

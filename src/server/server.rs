@@ -18,6 +18,7 @@ use self::security::SecurityError;
 use self::shutdown::Shutdown;
 use crate::api::{ClientInfo, ListenerInfo};
 use crate::broker::Broker;
+use crate::broker::clients::ClientEntry;
 use crate::config::listener::{BindAddress, Endpoint, ListenerRole, Listeners};
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -427,6 +428,24 @@ fn log_refusal(
     }
 }
 
+/// The connection counts as open in `ottla client list` until the result is dropped.
+fn list_client<'a>(shared: &'a Shared, client: &ClientInfo) -> ClientEntry<'a> {
+    let ClientInfo { peer, listener, record, .. } = client;
+    // Only nodes stay connected to a controller's listener. `Connection` recognizes the others.
+    if listener.role == ListenerRole::Controller {
+        record.on_node_recognized();
+    }
+
+    let now = shared.env.clock().now();
+    shared.broker.clients().add(
+        *peer,
+        listener.name.clone(),
+        client.principal(),
+        record.clone(),
+        now,
+    )
+}
+
 async fn serve(
     shared: Arc<Shared>,
     listener: ListenerInfo,
@@ -455,11 +474,15 @@ async fn serve(
             let client = established.client.clone();
             let mut entry =
                 shared.broker.open_connections().add(listener.role, established.closer.take());
+            let _listed = list_client(&shared, &client);
             let closed = tokio::select! {
                 biased;
                 () = entry.closed() => CloseReason::Stuck,
                 closed = Connection::new(shared.clone(), established).run() => closed,
             };
+            if closed.is_rejection() {
+                client.record.on_rejected(&closed.to_string(), shared.env.clock().now());
+            }
             (closed, Some(client))
         }
         Ok(None) => {

@@ -50,6 +50,9 @@ async fn respond(ctx: RequestContext, request: ApiVersionsRequest) -> ApiVersion
             (kept(&request.client_software_name), kept(&request.client_software_version));
         // If a client sends this twice, the first name stays.
         let _ = ctx.client.software.set(software);
+        ctx.client
+            .record
+            .on_software(&request.client_software_name, &request.client_software_version);
     }
     let image = ctx.broker.image();
     ApiVersionsResponse {

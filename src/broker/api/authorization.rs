@@ -83,7 +83,11 @@ impl RequestContext {
     pub(super) fn access(&self, api: ApiKey) -> Access {
         match &self.forwarded_for {
             Some(caller) => self.broker.access(&caller.principal(), caller.address, api.name()),
-            None => self.broker.access(self.client.principal(), self.client.peer.ip(), api.name()),
+            None => {
+                let client = &self.client;
+                let access = self.broker.access(client.principal(), client.peer.ip(), api.name());
+                access.observed_by(&client.record)
+            }
         }
     }
 

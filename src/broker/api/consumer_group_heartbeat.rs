@@ -32,6 +32,7 @@ pub async fn handle(
         let (error_code, error_message) = (code.code(), refusal_message(code).map(Text::from));
         return ConsumerGroupHeartbeatResponse { error_code, error_message, ..Default::default() };
     }
+    ctx.client.record.on_group(&request.group_id);
     heartbeat(&ctx, &request, access).await.unwrap_or_else(|error| ConsumerGroupHeartbeatResponse {
         error_code: error.code.code(),
         error_message: Some(Text::from(error.message)),

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use self::read::limits::FetchLimits;
 use self::read::{PartitionRead, ReadOutcome, read_partitions};
+use super::clients::{TopicError, is_refusal};
 use super::error;
 use super::{FileSlice, ReceivedRequest, RequestContext, Response, ResponseEncoder, Stage};
 use crate::api::meter;
@@ -227,6 +228,14 @@ impl ResponseBuilder<'_> {
             TopicKey::Id(id) => self.image.topic_by_id(*id),
         };
         self.count(known.map(|topic| topic.id), served.error, served.len.into());
+        if !self.is_follower && is_refusal(served.error) {
+            let topic = match &key.topic {
+                TopicKey::Name(name) => &**name,
+                TopicKey::Id(_) => known.map_or("", |topic| &*topic.name),
+            };
+            let error = TopicError { topic, partition: Some(key.partition), code, message: None };
+            self.ctx.on_refused(ApiKey::Fetch, error);
+        }
         if let Some(partition) = known.and_then(|topic| topic.partition(key.partition))
             && self.ctx.version >= CURRENT_LEADER_SINCE
             && error::includes_current_leader(served.error.code())

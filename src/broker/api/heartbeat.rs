@@ -21,6 +21,7 @@ pub async fn handle(
     if let Err(code) = access.check_group(Operation::Read, &request.group_id) {
         return HeartbeatResponse { error_code: code.code(), ..HeartbeatResponse::default() };
     }
+    ctx.client.record.on_group(&request.group_id);
     let partition = ctx.broker.partition_of_group(&request.group_id);
     let heartbeat =
         ctx.broker.groups().notify(partition, |groups, ctx| groups.on_heartbeat(&request, ctx));

@@ -42,6 +42,7 @@ pub async fn handle(
             client_host: Text::from(format!("/{}", client.peer.ip())),
             unique: Uuid::random(|| broker.env().random_u64()),
         };
+        client.record.on_group(&request.group_id);
         let partition = broker.partition_of_group(&request.group_id);
         let submitted = broker.groups().submit(partition, |groups, waiting, ctx| {
             groups.on_join(&request, &joiner(waiting), ctx);

@@ -11,6 +11,7 @@ use std::ops::Bound;
 
 use crate::api::RequestContext;
 use crate::api::authorization::TopicRef;
+use crate::api::clients::TopicError;
 use crate::api::error::versions;
 use crate::controller::topics::check_name;
 use crate::env::Env;
@@ -127,6 +128,13 @@ fn some_topics(
     if may_create {
         let missing = missing.into_iter().filter(|name| check_name(name).is_ok());
         ctx.create_missing_topics(missing);
+    } else if let Some(&topic) = missing.last() {
+        // A client of a mistyped or deleted topic never gets further than this request.
+        let code = ErrorCode::UnknownTopicOrPartition;
+        ctx.on_refused(
+            ApiKey::Metadata,
+            TopicError { topic, partition: None, code, message: None },
+        );
     }
     answers
 }

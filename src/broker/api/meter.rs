@@ -201,6 +201,7 @@ impl Meter {
             // More Produce requests could start before this one has a response, if it gets any.
             if !pause.is_zero() {
                 client.throttle.mute(pause, now);
+                client.record.on_paused(now.after(pause));
             }
         }
         Some(Meter {

@@ -88,6 +88,7 @@ async fn submit(
     }
 
     let appended = append(ctx, &partition, requested).await?;
+    ctx.client.record.on_written(topic.id);
     Ok(Waiting { partition, appended, code: ErrorCode::None })
 }
 

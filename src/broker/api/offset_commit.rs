@@ -82,6 +82,7 @@ pub async fn commit(
     if request.topics.is_empty() {
         return topics;
     }
+    ctx.client.record.on_group(&request.group_id);
     let partition = ctx.broker.partition_of_group(&request.group_id);
     let committed = ctx.broker.groups().decide(partition, |groups, ctx| match by {
         Commit::AtOnce(version) => groups.on_commit(&request, version, ctx),

@@ -11,7 +11,8 @@ use bytes::Bytes;
 
 use super::table::Listeners;
 use super::{ReceivedRequest, RequestContext, RequestError, Response, ResponseEncoder, Stage};
-use super::{console, mirror, object_store, peer_call, schemas, share_in_flight};
+use super::{clients, console, mirror, object_store, peer_call, schemas, share_in_flight};
+use crate::admin::clients::report::CLIENTS_MARK;
 use crate::client::store::BACKUP_NOW;
 use crate::peers::peer_call::PEER_MARK;
 use crate::protocol::api::ApiKey;
@@ -81,6 +82,13 @@ pub const PROTOCOLS: &[Protocol] = &[
         permission: Permission::Cluster(Operation::Alter),
         is_for_console_users: false,
         handle: object_store::backup_now,
+    },
+    // `ottla client list` and the console ask who is connected.
+    Protocol {
+        mark: CLIENTS_MARK,
+        permission: Permission::Cluster(Operation::Describe),
+        is_for_console_users: true,
+        handle: clients::handle,
     },
     // `ottla mirror` appends the batches of another cluster.
     Protocol {

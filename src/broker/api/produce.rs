@@ -58,6 +58,7 @@ use crate::security::acl::Operation;
 use crate::types::TopicId;
 use crate::types::{Instant, ProducerId, ProducerIdAndEpoch};
 
+mod client_record;
 mod decompression;
 mod refusal_line;
 pub(super) mod refusals;
@@ -88,6 +89,7 @@ pub(super) fn handle(request: ReceivedRequest) -> Stage {
         pending.excuse_gaps(&ctx);
         pending.count(ctx.broker.meters());
         pending.log_refusals(&ctx);
+        client_record::update(&ctx, &pending);
         match has_response {
             true => {
                 // The timeout begins now, although the future runs only after all earlier responses.

@@ -25,6 +25,7 @@ async fn heartbeat(
 ) -> Result<Response, GroupError> {
     ctx.require_feature(FEATURE)?;
     access.check_group(Operation::Read, &request.group_id)?;
+    ctx.client.record.on_group(&request.group_id);
     for topic in request.subscribed_topic_names.iter().flatten() {
         access.check_topic(Operation::Describe, topic).map_err(silent)?;
     }

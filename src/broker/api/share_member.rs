@@ -73,6 +73,7 @@ impl<'a> ShareMember<'a> {
         }
         let group = group.ok_or(ErrorCode::InvalidRequest)?;
         access.check_group(Operation::Read, group)?;
+        ctx.client.record.on_group(group);
         let id = id.filter(|id| (1..=MEMBER_ID_CHARS_MAX).contains(&id.chars().count()));
         let id = id.ok_or(ErrorCode::InvalidRequest)?;
         let member = Member { group: Text::new(group), id: Text::new(id) };
@@ -93,6 +94,7 @@ impl<'a> ShareMember<'a> {
         let topic = image.topic_by_id(topic).ok_or(ErrorCode::UnknownTopicId)?;
         access.check_topic(Operation::Read, &topic.name)?;
         let partition = self.ctx.partition(topic, index)?;
+        self.ctx.client.record.on_read([topic.id]);
         let led = topic.partition(index).filter(|it| it.leader == Some(self.ctx.broker.node()));
         Ok((partition, led.ok_or(ErrorCode::NotLeaderOrFollower)?.leader_epoch))
     }

@@ -36,6 +36,7 @@ async fn heartbeat(
 ) -> Result<Response, GroupError> {
     ctx.require_feature(FEATURE)?;
     access.check_group(Operation::Read, &request.group_id)?;
+    ctx.client.record.on_group(&request.group_id);
     let topology = request.topology.as_ref().map(Topology::from_request);
     topology.as_ref().map_or(Ok(()), |it| check_topics(it, access))?;
     let (broker, image, client) = (&ctx.broker, ctx.broker.image(), ctx.heartbeat_client());

@@ -124,11 +124,7 @@ impl Broker {
                 console: super::console::ConsoleState::new(&cluster.settings().config),
                 cluster_id: id.to_owned(),
                 coordinators,
-                repair: Arc::new(ReplicaRepair {
-                    cluster: cluster.clone(),
-                    storage: storage.clone(),
-                    health_changed: Notify::new(),
-                }),
+                repair: replica_repair(&cluster, &storage),
                 on_demand,
                 cluster,
                 storage,
@@ -146,6 +142,7 @@ impl Broker {
                 refusal_lines: NodeMutex::default(),
                 recently_fenced: Mutex::default(),
                 open_connections: Default::default(),
+                clients: super::clients::ClientTable::new(env.clock().now()),
                 leadership_gained: tokio::sync::watch::Sender::default(),
                 health_changed: Notify::new(),
                 wait_recorded: Notify::new(),
@@ -327,6 +324,11 @@ impl Broker {
         };
         self.storage.stop(unclosed, durable).await;
     }
+}
+
+fn replica_repair(cluster: &Arc<ClusterView>, storage: &Arc<Storage>) -> Arc<ReplicaRepair> {
+    let health_changed = Notify::new();
+    Arc::new(ReplicaRepair { cluster: cluster.clone(), storage: storage.clone(), health_changed })
 }
 
 fn fetch_session_cache(env: &DynEnv, config: &BrokerConfig) -> FetchSessionCache {

@@ -76,6 +76,22 @@ impl CloseReason {
         )
     }
 
+    /// Whether the broker has refused to serve the client, and no response has said so.
+    pub(super) fn is_rejection(&self) -> bool {
+        matches!(
+            self,
+            CloseReason::FrameSize { .. }
+                | CloseReason::RequestSize { .. }
+                | CloseReason::SessionExpired
+                | CloseReason::Revoked
+                | CloseReason::Request(
+                    api::RequestError::InvalidHeader(_)
+                        | api::RequestError::UnsupportedVersion { .. }
+                        | api::RequestError::InvalidRequest { .. }
+                )
+        )
+    }
+
     /// The key under which the log counts it. `None`: an ordinary end, which is only logged for debugging.
     pub fn log_key(&self) -> Option<LogKey> {
         let named = |name| Some((name, None));

@@ -404,7 +404,9 @@ impl Connection {
             self.frames += 1;
             self.last_frame_size = size;
             let api = frame.first_chunk().map_or(-1, |code| i16::from_be_bytes(*code));
-            let begun = (api, self.shared.env.clock().now());
+            let now = self.shared.env.clock().now();
+            let begun = (api, now);
+            self.client.record.on_request(size, now);
             let permit = self.permit.take().expect("taken when the frame was whole");
             let permit = RequestPermit::new(&self.memory, incoming, permit);
             let stage = self.start(api, frame, incoming, &permit);
@@ -436,6 +438,7 @@ impl Connection {
         let access = self.shared.broker.access(self.client.principal(), self.client.peer.ip(), "");
         if access.allows_cluster(Operation::ClusterAction) {
             self.is_broker = true;
+            self.client.record.on_node_recognized();
             self.memory = self.shared.broker_memory.clone().as_seen_by(&self.client.spender());
         }
     }
@@ -485,10 +488,8 @@ impl Connection {
             let in_flight = &mut self.in_flight;
             let oldest = poll_fn(|cx| Poll::Ready(pop_answered(in_flight, cx))).await;
             let Some((response, (api, begun))) = oldest else { break };
-            self.shared
-                .broker
-                .meters()
-                .on_response(api, self.shared.env.clock().now().since(begun));
+            let now = self.shared.env.clock().now();
+            self.shared.broker.meters().on_response(api, now.since(begun));
             match response {
                 Response::NoOp => {}
                 Response::Close(error) => {
@@ -496,7 +497,10 @@ impl Connection {
                     self.flush().await?;
                     return Err(CloseReason::Request(error));
                 }
-                Response::Send(response) => self.write_response(response, &mut slices).await?,
+                Response::Send(response) => {
+                    self.client.record.on_response(response.encoded.len, now);
+                    self.write_response(response, &mut slices).await?;
+                }
             }
         }
         self.write_all(&mut slices).await?;
@@ -526,7 +530,9 @@ impl Connection {
     ) -> Result<(), CloseReason> {
         if response.throttle_time_ms > 0 {
             let pause = Duration::from_millis(response.throttle_time_ms as u64);
-            self.client.throttle.mute(pause, self.shared.env.clock().now());
+            let now = self.shared.env.clock().now();
+            self.client.throttle.mute(pause, now);
+            self.client.record.on_paused(now.after(pause));
         }
         let in_files: u64 = response.file_slices.iter().map(|slice| slice.len).sum();
         self.charge_response(response.encoded.len - in_files);

@@ -67,6 +67,7 @@ pub(super) async fn establish(
     let mut user = ClientInfo::new(peer, listener.clone(), session.principal.clone());
 
     user.software = client.software.clone();
+    user.record = client.record.clone();
     Ok(Some(Established { closer, wire, client: Arc::new(user), session: Some(Box::new(session)) }))
 }
 

@@ -456,6 +456,7 @@ async fn a_consumer_that_stops_within_its_records_is_let_go_and_a_slow_one_is_no
 }
 
 mod broker_tasks;
+mod clients;
 mod cluster;
 mod compaction;
 mod large_responses;

@@ -225,6 +225,11 @@ pub async fn read_partitions(
         FetchRead::new(ctx.broker.tiering(), limits, active.collect(), session.partition_count());
     drop(image);
     WorkCount::FetchedPartitions.add(reading.partitions.len());
+    // A session makes each partition active when it adds it, so the idle ones are noted already.
+    if limits.reader.follower.is_none() {
+        let found = reading.partitions.iter().filter_map(|active| active.partition.as_ref());
+        ctx.client.record.on_read(found.map(|partition| partition.topic_id));
+    }
     for index in 0..reading.partitions.len() {
         reading.read(index).await;
     }

@@ -27,6 +27,7 @@ use crate::security::acl::{Operation, PatternType, Permission, ResourceType};
 use crate::security::principal::Principal;
 
 const QUEUE: &[u8] = b"\xff\xffqueue1";
+const CLIENTS: &[u8] = b"\xff\xffclients1";
 const SCHEMAS: &[u8] = b"\xff\xffschemas1";
 /// Its handler checks each topic, so it has a test of its own.
 const MIRROR: &[u8] = b"\xff\xffmirror1";
@@ -40,7 +41,7 @@ struct Case {
     resource_name: &'static str,
 }
 
-fn cases() -> [Case; 5] {
+fn cases() -> [Case; 6] {
     let on_cluster = |mark: &'static [u8], body, operation| Case {
         mark,
         body,
@@ -50,6 +51,7 @@ fn cases() -> [Case; 5] {
     };
     let samples = vec![3];
     let beginnings_of_no_group = vec![4, 0];
+    let query_without_topics = vec![0];
     let versions = rest::Call::get("/subjects/orders-value/versions".to_owned());
 
     [
@@ -70,6 +72,7 @@ fn cases() -> [Case; 5] {
             resource_name: "workers",
         },
         on_cluster(b"\xff\xffbackup1", Vec::new(), Operation::Alter),
+        on_cluster(CLIENTS, query_without_topics, Operation::Describe),
     ]
 }
 
@@ -107,7 +110,7 @@ impl Case {
     }
 }
 
-async fn start() -> World {
+pub(super) async fn start() -> World {
     World::start(&[
         ("authorizer.class.name", STANDARD_AUTHORIZER),
         ("super.users", "User:ANONYMOUS"),
@@ -120,13 +123,13 @@ fn super_user() -> Caller {
 }
 
 /// The Envelope names a super user, which must not give its sender any right.
-fn frame(mark: &[u8], body: &[u8]) -> Bytes {
+pub(super) fn frame(mark: &[u8], body: &[u8]) -> Bytes {
     let envelope = super_user().envelope_of([mark, body].concat().into()).unwrap();
     super_user().encode(&envelope, 0).unwrap()
 }
 
 /// Serves the frame as on a connection of `user`. Returns `None` if that closes the connection.
-async fn send(world: &World, user: &str, frame: Bytes) -> Option<EnvelopeResponse> {
+pub(super) async fn send(world: &World, user: &str, frame: Bytes) -> Option<EnvelopeResponse> {
     let listener = ListenerInfo { name: "PLAINTEXT".into(), role: ListenerRole::Client };
     let client = ClientInfo::new(world.address, listener, Principal::user(user));
 
@@ -208,13 +211,14 @@ async fn the_call_of_a_mirror_needs_write_and_alter_configs_on_its_topic() {
 }
 
 #[tokio::test]
-async fn a_console_sends_only_the_call_about_queues_in_the_name_of_its_user() {
+async fn a_console_sends_only_the_calls_about_queues_and_clients_in_the_name_of_its_user() {
     let world = start().await;
     for case in cases() {
         let call = console::Call::Kafka(console::Frame(frame(case.mark, &case.body)));
         let refusal = console::serve(&world.broker, &super_user(), call).await.err();
 
-        let expected = (case.mark != QUEUE).then_some(ErrorCode::InvalidRequest);
+        let is_for_users = [QUEUE, CLIENTS].contains(&case.mark);
+        let expected = (!is_for_users).then_some(ErrorCode::InvalidRequest);
         assert_eq!(refusal, expected, "{}", case.mark.escape_ascii());
     }
 }
