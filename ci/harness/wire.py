@@ -260,7 +260,7 @@ def decode(name, version, content):
 
 
 def request_header(key, version, correlation_id, client_id, flexible):
-    client = struct.pack(">h", -1) if client_id is None else struct.pack(">h", len(client_id)) + client_id.encode()
+    client = struct.pack(">h", -1) if client_id is None else struct.pack(">h", len(client_id.encode())) + client_id.encode()
     return struct.pack(">hhi", key, version, correlation_id) + client + (b"\0" if flexible else b"")
 
 

@@ -6,8 +6,8 @@ use crate::config::offline::RunCheck;
 use crate::failure::Failure;
 use crate::session::{Flags, Running, Session};
 use crate::{
-    acl, apply, bench, cluster, config, consume, freshness, group, mirror, produce, queue, quota,
-    schema, top, topic, txn, user,
+    acl, apply, bench, client, cluster, config, consume, freshness, group, mirror, produce, queue,
+    quota, schema, top, topic, txn, user,
 };
 
 /// What brokers are asked for, here or elsewhere.
@@ -23,6 +23,8 @@ pub enum Ask {
     Group(group::Arguments),
     /// Show the waiting, locked and dead records of share groups, and send dead letters back.
     Queue(queue::Arguments),
+    /// Show who is connected, who writes and reads a topic, and what each client was last refused.
+    Client(client::Arguments),
     /// Register, compare, check and import the schemas of records.
     Schema(schema::Arguments),
     /// Show and change the options of topics and brokers.
@@ -55,6 +57,7 @@ impl Ask {
             Ask::Consume(arguments) => &arguments.flags,
             Ask::Group(arguments) => &arguments.flags,
             Ask::Queue(arguments) => &arguments.flags,
+            Ask::Client(arguments) => &arguments.flags,
             Ask::Schema(arguments) => &arguments.flags,
             Ask::Config(arguments) => &arguments.flags,
             Ask::User(arguments) => &arguments.flags,
@@ -83,6 +86,7 @@ impl Ask {
             Ask::Txn(arguments) => arguments.only_shows(),
             Ask::Produce(_)
             | Ask::Consume(_)
+            | Ask::Client(_)
             | Ask::Schema(_)
             | Ask::Mirror(_)
             | Ask::Apply(_)
@@ -105,6 +109,7 @@ impl Ask {
             Ask::Consume(arguments) => consume::run(session, arguments).await,
             Ask::Group(arguments) => group::run(session, arguments).await,
             Ask::Queue(arguments) => Box::pin(queue::run(session, arguments)).await,
+            Ask::Client(arguments) => client::run(session, arguments).await,
             Ask::Schema(arguments) => Box::pin(schema::run(session, arguments)).await,
             Ask::Config(arguments) => config::run(session, arguments, run_check).await,
             Ask::User(arguments) => user::run(session, arguments).await,

@@ -26,6 +26,7 @@ mod acl;
 mod apply;
 pub mod ask;
 mod bench;
+mod client;
 mod client_properties;
 pub mod cluster;
 pub mod config;

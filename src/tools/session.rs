@@ -28,6 +28,7 @@ use super::registry::properties::RegistryProperties;
 use super::table::Printer;
 
 const PORT: u16 = 9092;
+const OBSERVER_CLIENT_ID: &str = "ottla-client-list";
 
 #[derive(Args, Clone, Debug)]
 pub struct Flags {
@@ -138,6 +139,9 @@ pub type Running = Pin<Box<dyn Future<Output = Result<(), Failure>>>>;
 pub struct Session {
     pub client: Client<TokioEnv>,
     pub admin: Admin,
+    /// Lists clients under an id of its own. Under the usual one, its connections would make every
+    /// earlier command of this user, such as a `produce`, look as if it still ran.
+    pub(crate) observer: Admin,
     pub output: Printer,
     pub input: Box<dyn Read + Send>,
     /// Whether `input` is a regular file, and so has an end.
@@ -155,19 +159,11 @@ impl Session {
         input: Box<dyn Read + Send>,
         output: Box<dyn Write + Send>,
     ) -> Session {
-        let default = ClientOptions::default();
-        let options = ClientOptions {
-            client_id: flags.client_id.clone().unwrap_or_else(|| default.client_id.clone()),
-            bootstrap: flags
-                .bootstrap_server
-                .clone()
-                .map_or_else(|| default.bootstrap.clone(), |it| it.addresses),
-            request_timeout_ms: u64::try_from(flags.timeout.as_millis()).unwrap_or(u64::MAX),
-            ..default
-        };
-        let client = Client::new(env, options).with_failover();
+        let observer = new_client(env.clone(), flags, OBSERVER_CLIENT_ID);
+        let client = new_client(env, flags, &ClientOptions::default().client_id);
         Session {
             admin: Admin::new(&client),
+            observer: Admin::new(&observer),
             client,
             output: Printer::new(flags.json, output),
             input,
@@ -225,6 +221,21 @@ pub fn run(
     runtime.block_on(running)
 }
 
+/// `default_id` is the client id, unless the properties name one.
+fn new_client(env: TokioEnv, flags: &Flags, default_id: &str) -> Client<TokioEnv> {
+    let default = ClientOptions::default();
+    let options = ClientOptions {
+        client_id: flags.client_id.as_deref().unwrap_or(default_id).to_owned(),
+        bootstrap: flags
+            .bootstrap_server
+            .clone()
+            .map_or_else(|| default.bootstrap.clone(), |brokers| brokers.addresses),
+        request_timeout_ms: u64::try_from(flags.timeout.as_millis()).unwrap_or(u64::MAX),
+        ..default
+    };
+    Client::new(env, options).with_failover()
+}
+
 fn open(flags: &Flags) -> Result<(Runtime, Session), Failure> {
     let runtime = TokioEnv::runtime()
         .map_err(|error| Failure::Other(format!("the runtime does not start: {error}")))?;
@@ -233,7 +244,9 @@ fn open(flags: &Flags) -> Result<(Runtime, Session), Failure> {
     let properties = client_properties::read(&mut flags)?;
     let security = runtime.block_on(client_properties::security(&env, &properties));
     let security = security.map_err(|error| Failure::Config(vec![error.to_string()]))?;
+    let observer = new_client(env.clone(), &flags, OBSERVER_CLIENT_ID);
     let mut session = Session::new(env, &flags, Box::new(io::stdin()), Box::new(io::stdout()));
+    session.observer = Admin::new(&observer.with_security(security.clone()));
     session.client = session.client.with_security(security);
     session.admin = Admin::new(&session.client);
     session.registry = RegistryProperties(properties);

@@ -3,6 +3,7 @@
 use std::slice;
 
 use clap::{Args, Subcommand};
+use ottla_admin::clients::Filter;
 use ottla_admin::cluster::{self, Partition};
 use ottla_admin::health::Adding;
 use ottla_admin::options::Resource;
@@ -20,6 +21,7 @@ use ottla_protocol::messages::metadata_response::MetadataResponseTopic;
 use ottla_protocol::wire::Text;
 use serde::Serialize;
 
+use super::client;
 use super::config::{self, Changes};
 use super::failure::Failure;
 use super::output;
@@ -490,6 +492,15 @@ impl Delete {
             }
         } else {
             let names = self.names.join(", ");
+            if !self.yes {
+                let subject = match &self.names[..] {
+                    [name] => format!("topic '{name}'"),
+                    _ => "this set of topics".to_owned(),
+                };
+                let filter =
+                    Filter { topics: self.names.iter().cloned().collect(), ..Filter::default() };
+                client::warn_of_active(&session, &filter, &subject).await;
+            }
             session.confirm(&format!("Delete {names} with all records?"), self.yes)?;
             let topics = self.names.iter().map(|name| DeleteTopicState {
                 name: Some(Text::new(name)),

@@ -4,6 +4,7 @@ use std::io::Read;
 
 use clap::{Args, Subcommand};
 use ottla_admin::Admin;
+use ottla_admin::clients::Filter;
 use ottla_admin::users::{self, Password};
 use ottla_config::config::suggest;
 use ottla_security::acl::WILDCARD;
@@ -11,6 +12,7 @@ use ottla_security::sasl::scram::{self, Hash};
 use ottla_security::secret::Secret;
 use serde::Serialize;
 
+use super::client;
 use super::escape::quoted;
 use super::failure::Failure;
 use super::output;
@@ -138,6 +140,10 @@ pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failu
         }
         Command::Delete { name, yes, dry_run } => {
             let held = existing(&mut session, &name).await?;
+            if !dry_run && !yes {
+                let filter = Filter { user: Some(name.clone()), ..Filter::default() };
+                client::warn_of_active(&session, &filter, &format!("user {}", quoted(&name))).await;
+            }
             if !dry_run {
                 session.confirm(
                     &format!("Delete user {}, and close its connections?", quoted(&name)),
