@@ -209,6 +209,15 @@ paths:
       responses: &moved { "200": { $ref: "#/components/responses/Reset" }, default: *problem }
   /group/reset:
     post: { summary: Reset the offsets of a group without members, requestBody: *reset, responses: *moved }
+  /clients:
+    get:
+      summary: The clients of all brokers, the busiest first. It needs Describe on the cluster
+      parameters:
+        - { name: topic, in: query, description: "Only clients that write or read this topic, or were last refused it.", schema: *string }
+        - *page
+        - *filter
+        - *sort
+      responses: { "200": { $ref: "#/components/responses/Clients" }, default: *problem }
   /schemas:
     get: { summary: List the subjects of the schema registry, parameters: [*page, *filter, *sort], responses: { "200": { $ref: "#/components/responses/Subjects" }, default: *problem } }
   /schema:
@@ -802,6 +811,45 @@ components:
             type: object
             required: [is_compatible, messages, warnings, latest_version, difference]
             properties: { is_compatible: *boolean, messages: *strings, warnings: *strings, latest_version: *maybeInteger, difference: *difference }
+    Clients:
+      description: A page. docs/connections.md explains the fields
+      content:
+        application/json:
+          schema:
+            allOf: *paged
+            type: object
+            required: [items, notes]
+            properties:
+              notes: { type: array, items: *string, description: "Since when the brokers remember, and what is left out on purpose." }
+              items:
+                type: array
+                items:
+                  type: object
+                  required: [client_id, user, address, software, connections, listeners, writes, reads, groups, has_hidden_topics, is_truncated, is_node, in_bytes_per_second, out_bytes_per_second, in_bytes, out_bytes, idle_ms, is_throttled, last_refusal, trouble]
+                  properties:
+                    client_id: *string
+                    user: *string
+                    address: *string
+                    software: *strings
+                    connections: *integer
+                    listeners: *strings
+                    writes: *strings
+                    reads: *strings
+                    groups: *strings
+                    has_hidden_topics: *boolean
+                    is_truncated: *boolean
+                    is_node: *boolean
+                    in_bytes_per_second: *integer
+                    out_bytes_per_second: *integer
+                    in_bytes: *integer
+                    out_bytes: *integer
+                    idle_ms: *integer
+                    is_throttled: *boolean
+                    trouble: *maybeString
+                    last_refusal:
+                      type: [object, "null"]
+                      required: [age_ms, request, error, resource_type, resource, partition, message]
+                      properties: { age_ms: *integer, request: *maybeString, error: *maybeString, resource_type: *maybeString, resource: *maybeString, partition: *maybeInteger, message: *maybeString }
     Transactions:
       description: A page. A hanging transaction has an offset, and no id
       content:

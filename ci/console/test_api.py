@@ -64,6 +64,24 @@ def test_every_node_shows_the_whole_cluster(cluster, orders):
     wait_until(lambda: 2 * sum(it["records_in"] for it in api.get("traffic")["samples"]) > 1000)
 
 
+def test_the_clients_of_a_topic_are_listed_by_every_node(cluster):
+    topic = new_topic(cluster, "-p", 3, "-c", "max.message.bytes=1000")
+    ottla(cluster, "produce", topic, "-X", "client.id=shop", stdin=b"small\n")
+    producer = Producer({"bootstrap.servers": cluster.address, "client.id": HOSTILE})
+    producer.produce(topic, b"x" * 2000)
+    assert producer.flush(60) == 0
+
+    for api in map(Api, cluster.nodes.values()):
+        page = api.get("clients", topic=topic, sort="client_id")
+        refused, shop = page["items"]
+        assert (shop["client_id"], shop["writes"], shop["trouble"]) == ("shop", [topic], None)
+        assert (refused["client_id"], refused["writes"], refused["last_refusal"]["error"]) == (HOSTILE, [], "MESSAGE_TOO_LARGE")
+        assert page["warnings"] == [] and "since the start" in page["notes"][0]
+
+    assert [row["client_id"] for row in api.get("clients", filter="SHOP")["items"]] == ["shop"]
+    api.call("GET", "clients", status=404, topic="absent")
+
+
 def test_a_controller_without_a_broker_shows_the_cluster_too(keep):
     class Split(Cluster):
         def options_of(self, node, home):

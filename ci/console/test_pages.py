@@ -15,7 +15,7 @@ from pathlib import Path
 import brokers
 import pytest
 from clusters import Cluster, wait_until
-from confluent_kafka import Consumer
+from confluent_kafka import Consumer, Producer
 from console_api import HTTP, Api, url_of
 from playwright.sync_api import expect
 from secure import READ, TOPIC, WRITE, acl
@@ -136,6 +136,32 @@ def test_queues_tiers_and_the_backup_have_accessible_pages(page, keep, tmp_path)
         visit(page, node, view)
         expect(page.get_by_role("main")).to_contain_text(text)
         audit(page, name)
+
+
+def test_clients_are_shown_with_their_trouble_and_their_ids_stay_text(page, keep):
+    node = keep(brokers.Ottla(tempfile.mkdtemp(), OPTIONS)).start()
+    ottla(node, "topic", "create", "orders", "unused", "-c", "max.message.bytes=1000")
+    ottla(node, "produce", "orders", "-X", "client.id=checkout", stdin=b"small\n")
+    ottla(node, "consume", "orders", "-X", "client.id=billing", "-g", "invoices", "-c", 1)
+    producer = Producer({"bootstrap.servers": node.address, "client.id": HOSTILE})
+    producer.produce("orders", b"x" * 2000)
+    assert producer.flush(60) == 0
+
+    visit(page, node, "")
+    page.get_by_role("link", name="Clients").click()
+    refused = page.get_by_role("row", name="onerror")
+    expect(refused).to_contain_text("\\u202e\\u001b")
+    expect(refused).to_contain_text("Produce on Topic orders-0: MESSAGE_TOO_LARGE")
+    expect(page.get_by_role("row", name="billing")).to_contain_text("Group invoices")
+    expect(page.get_by_role("main")).to_contain_text("Broker 1 remembers all clients since the start")
+    audit(page, "clients")
+
+    page.get_by_role("row", name="checkout").get_by_role("link", name="orders").click()
+    page.get_by_role("navigation", name="Sections").get_by_role("link", name="Clients").click()
+    expect(page.get_by_role("row", name=re.compile("checkout|billing|onerror"))).to_have_count(3)
+
+    visit(page, node, "topic?name=unused&tab=clients")
+    expect(page.get_by_role("main")).to_contain_text("No client writes or reads this topic")
 
 
 def test_a_subject_shows_its_versions_and_changes_and_checks_a_new_schema(page, cluster, tmp_path):

@@ -34,6 +34,7 @@ use crate::types::Instant;
 
 mod access;
 mod brokers;
+mod clients;
 mod cluster;
 mod export;
 mod groups;
@@ -287,6 +288,7 @@ impl Console {
             }
             ("POST", "group/preview") => reply.json(groups::reset(cluster, body(request)?, false)),
             ("POST", "group/reset") => reply.json(groups::reset(cluster, body(request)?, true)),
+            ("GET", "clients") => reply.json(clients::list(cluster, query.read()?, query.read()?)),
             ("GET", "schemas") => reply.json(schemas::list(cluster, query.read()?)),
             ("GET", "schema") => {
                 reply.json(schemas::describe(cluster, query.read()?, query.read()?))

@@ -4,6 +4,7 @@ import { useEffect, useRef, useState } from "preact/hooks";
 import { type Body, change, useLive } from "./api";
 import { visible } from "./format";
 import { Broker, Brokers } from "./pages/brokers";
+import { Clients } from "./pages/clients";
 import { Group, Groups } from "./pages/groups";
 import { Login } from "./pages/login";
 import { Overview } from "./pages/overview";
@@ -21,6 +22,7 @@ const SECTIONS = [
   "Topics",
   "Groups",
   "Queues",
+  "Clients",
   "Schemas",
   "Brokers",
   "Tiers",
@@ -37,6 +39,7 @@ const PAGES = new Map<string, (props: { name: string }) => VNode>([
   ["group", Group],
   ["queues", Queues],
   ["queue", Queue],
+  ["clients", Clients],
   ["schemas", Subjects],
   ["schema", Subject],
   ["brokers", Brokers],

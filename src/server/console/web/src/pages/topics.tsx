@@ -5,6 +5,7 @@ import { age, count, NONE, size } from "../format";
 import { Action, Area, Input, numberOrNull, pairs, type Values } from "../forms";
 import { Badge, Filter, Heading, List, Tabs, TopicLink } from "../parts";
 import { href } from "../route";
+import { ClientList } from "./clients";
 import { GROUP_COLUMNS } from "./groups";
 import { Options } from "./options";
 import { Produce } from "./produce";
@@ -204,6 +205,7 @@ export function Topic({ name }: { name: string }): VNode {
               columns={GROUP_COLUMNS}
             />,
           ],
+          ["Clients", <ClientList topic={name} />],
           ["Options", <Options path={withQuery("topic/options", { name })} topic={name} />],
         ]}
       >
