@@ -138,6 +138,17 @@ def test_queues_tiers_and_the_backup_have_accessible_pages(page, keep, tmp_path)
         audit(page, name)
 
 
+def test_the_printed_redrive_names_its_topics_and_works(page, keep, tmp_path):
+    node = keep(brokers.Ottla(tempfile.mkdtemp(), with_store(tmp_path))).start()
+    fill_queue(node)
+    visit(page, node, "queue?name=workers&tab=dead+letters")
+    expect(page.get_by_role("main")).to_contain_text("jobs-0 at 1")
+
+    _, *arguments = page.locator("code", has_text="redrive").inner_text().split()
+    assert arguments == ["queue", "redrive", "workers", "--to=jobs"]
+    assert json.loads(ottla(node, *arguments, "--json"))["sent"] == 2
+
+
 def test_clients_are_shown_with_their_trouble_and_their_ids_stay_text(page, keep):
     node = keep(brokers.Ottla(tempfile.mkdtemp(), OPTIONS)).start()
     ottla(node, "topic", "create", "orders", "unused", "-c", "max.message.bytes=1000")

@@ -61,12 +61,15 @@ function Letters({ name, queue }: { name: string; queue: Body<"Queue"> }): VNode
       href={href("topic", { name, record: `${partition}:${offset}` })}
     >{`${visible(name)}-${partition} at ${offset}`}</a>
   );
+  // A cluster with ACLs refuses a redrive that does not name the topics that letters may go to.
+  const targets = queue.topics.length > 0 ? queue.topics : ["TOPIC"];
+  const redrive = ["ottla queue redrive", shellWord(name), ...targets.map((target) => `--to=${target}`)].join(" ");
   const all = href("topic", { name: topic, filter: `headers["__dlq.errors.group"] == ${quoted(name)}` });
   return (
     <>
       <div class="row toolbar">
         <p class="muted">
-          The newest that are not sent back. To send them back: <code>ottla queue redrive {shellWord(name)}</code>
+          The newest that are not sent back. To send them back: <code>{redrive}</code>
         </p>
         <a class="button" href={all}>
           Search all in {topic}
