@@ -121,6 +121,17 @@ def test_every_page_is_accessible_in_both_themes_and_on_a_narrow_screen(page, sh
     expect(page.locator("body")).to_have_css("background-color", "rgb(16, 20, 22)")
 
 
+def test_a_phone_shows_the_value_of_a_record_and_the_lag_of_a_partition(page, shop):
+    page.set_viewport_size({"width": 390, "height": 800})
+    for view, title in (("topic?name=orders", "Value"), ("group?name=billing", "Lag")):
+        visit(page, shop.nodes[1], view)
+        cell = page.locator(f'td[data-title="{title}"]').first
+        expect(cell).to_contain_text(re.compile(r"\d"))
+
+        box = cell.bounding_box()
+        assert box["x"] >= 0 and box["x"] + box["width"] <= 390, view
+
+
 def test_queues_tiers_and_the_backup_have_accessible_pages(page, keep, tmp_path):
     node = keep(brokers.Ottla(tempfile.mkdtemp(), with_store(tmp_path))).start()
     fill_queue(node)

@@ -54,8 +54,10 @@ export function SortedTable<T>({
         <tbody>
           {items.map((item, at) => (
             <tr key={at}>
-              {columns.map(([, cell, kind]) => (
-                <td class={kind}>{cell(item)}</td>
+              {columns.map(([title, cell, kind]) => (
+                <td class={kind} data-title={title}>
+                  {cell(item)}
+                </td>
               ))}
             </tr>
           ))}
