@@ -388,9 +388,10 @@ components:
         application/json:
           schema:
             type: object
-            required: [problems, warnings, brokers, brokers_up, topics, partitions, internal_topics, internal_partitions, under_replicated, offline, troubles, disks]
+            required: [problems, writes_fail, warnings, brokers, brokers_up, topics, partitions, internal_topics, internal_partitions, under_replicated, offline, troubles, disks]
             properties:
               problems: *strings
+              writes_fail: { type: boolean, description: "All disks are full, or those of a broker that leads partitions." }
               warnings: *warnings
               brokers: *integer
               brokers_up: *integer

@@ -12,9 +12,10 @@ import urllib.parse
 import uuid
 from pathlib import Path
 
+import batches
 import brokers
 import pytest
-from clusters import Cluster, wait_until
+from clusters import Cluster, ask, wait_until
 from confluent_kafka import Consumer, Producer
 from console_api import HTTP, Api, url_of
 from playwright.sync_api import expect
@@ -485,6 +486,22 @@ def test_pages_follow_a_killed_node_and_reconnect_to_their_own(page, keep):
     expect(page.get_by_role("alert")).to_have_count(0)
     restore(cluster, "orders", map(order, range(30)))
     expect(tail.get_by_role("main")).to_contain_text("60 found")
+
+
+def test_the_overview_is_red_and_says_that_writes_fail_when_all_disks_are_full(page, keep):
+    """The disk is a tmpfs that only the node sees."""
+    node = keep(brokers.Ottla(tempfile.mkdtemp(), HTTP))
+    node.data.mkdir()
+    mount = 'mount -t tmpfs -o size=8m tmpfs "$0" && exec "$@"'
+    node.launcher = ("unshare", "--map-root-user", "--mount", "sh", "-c", mount, str(node.data))
+    ottla(node.start(), "topic", "create", "large")
+    visit(page, node, "")
+    expect(page.get_by_role("main")).to_contain_text("Healthy")
+
+    data = [{"name": "large", "partition_data": [{"index": 0, "records": batches.batch([b"x" * 200_000])}]}]
+    for _ in range(45):
+        ask(node, "Produce", 9, {"acks": 1, "timeout_ms": 9000, "topic_data": data})
+    expect(page.locator(".alert.bad")).to_contain_text("Writes fail, because all disks are full")
 
 
 def test_an_administrator_logs_in_and_manages_access(page, secured):

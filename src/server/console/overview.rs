@@ -1,10 +1,13 @@
 //! The first page: the health of the cluster, its counts, its disks and its traffic.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 
 use super::brokers::{self, Disk};
 use super::cluster::Cluster;
 use super::problem::{Outcome, Problem};
+use crate::admin::cluster::Partition;
 use crate::admin::health::Health;
 use crate::admin::health::trouble::{Kind, Trouble};
 use crate::admin::join_all;
@@ -19,6 +22,8 @@ use crate::protocol::error::ErrorCode;
 pub(super) struct Overview {
     /// The troubles in short.
     problems: Vec<String>,
+    /// Some partitions take no records, because all disks of their leader are full.
+    writes_fail: bool,
     troubles: Vec<Trouble>,
     warnings: Vec<String>,
     brokers: usize,
@@ -67,6 +72,12 @@ pub(super) async fn describe(cluster: &Cluster) -> Outcome<Overview> {
         ..Overview::default()
     };
 
+    let full = full_brokers(&disks, &overview.troubles);
+    if let Some(line) = failing_writes(&full, overview.brokers_up, &partitions) {
+        overview.writes_fail = true;
+        overview.problems.insert(0, line);
+    }
+
     for topic in partitions.chunk_by(|one, other| one.topic == other.topic) {
         if Topic::is_internal(&topic[0].topic) {
             overview.internal_topics += 1;
@@ -80,6 +91,31 @@ pub(super) async fn describe(cluster: &Cluster) -> Outcome<Overview> {
         overview.disks.extend(disks.into_iter().map(|disk| BrokerDisk { broker, disk }));
     }
     Ok(overview)
+}
+
+/// The brokers that have a full disk, and no disk that takes records.
+fn full_brokers(disks: &BTreeMap<i32, Vec<Disk>>, troubles: &[Trouble]) -> Vec<i32> {
+    let count = |broker: i32, kind: Kind| -> usize {
+        let is_meant = |trouble: &&Trouble| trouble.broker == Some(broker) && trouble.kind == kind;
+        troubles.iter().filter(is_meant).map(|trouble| trouble.count).sum()
+    };
+    let is_full = |broker: &i32| {
+        let full = count(*broker, Kind::DiskFull);
+        full > 0 && full + count(*broker, Kind::DiskOffline) >= disks[broker].len()
+    };
+    disks.keys().copied().filter(is_full).collect()
+}
+
+/// A full broker hands its partitions to others if it can. Writes fail where it still leads.
+fn failing_writes(full: &[i32], brokers_up: usize, partitions: &[Partition]) -> Option<String> {
+    if !full.is_empty() && full.len() == brokers_up {
+        return Some("Writes fail, because all disks are full".to_owned());
+    }
+
+    let leaders = partitions.iter().filter_map(|partition| partition.leader);
+    let count = leaders.filter(|leader| full.contains(leader)).count();
+    let partitions = plural(count, "partition");
+    (count > 0).then(|| format!("Writes fail in {partitions} whose leader has only full disks"))
 }
 
 /// A node that is down in both of its roles is named once.
@@ -118,4 +154,21 @@ pub(super) async fn traffic(cluster: &Cluster) -> Outcome<Traffic> {
     sums.reverse();
     let interval_ms = SAMPLE_INTERVAL.as_millis() as u64;
     Ok(Traffic { interval_ms, samples: sums, warnings: cluster.warnings() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_fail_only_where_a_full_broker_still_leads() {
+        let led_by = |leader| Partition { leader: Some(leader), ..Partition::default() };
+        let partitions = [led_by(1), led_by(1), led_by(2)];
+        let line = |full: &[i32]| failing_writes(full, 3, &partitions);
+
+        assert_eq!(line(&[]), None);
+        assert_eq!(line(&[3]), None);
+        assert!(line(&[1]).unwrap().starts_with("Writes fail in 2 partitions"));
+        assert_eq!(line(&[1, 2, 3]).unwrap(), "Writes fail, because all disks are full");
+    }
 }

@@ -90,14 +90,14 @@ export function Troubles({ troubles }: Pick<Body<"Overview">, "troubles">): VNod
 }
 
 function Health({ overview }: { overview: Body<"Overview"> }): VNode {
-  const { problems, troubles, warnings, offline } = overview;
+  const { problems, troubles, warnings, offline, writes_fail } = overview;
   const internal = (number: number): VNode | false => number > 0 && <small> + {count(number)} internal</small>;
   const isSure = warnings.length === 0;
 
   return (
     <>
       {problems.length > 0 ? (
-        <p class={`alert ${offline ? "bad" : "warn"}`} role="status">
+        <p class={`alert ${offline || writes_fail ? "bad" : "warn"}`} role="status">
           <strong>Needs attention.</strong> {visible(problems.join(". "))}.
         </p>
       ) : (
