@@ -18,6 +18,7 @@ function Name({ client }: { client: Client }): VNode {
   return (
     <>
       <bdi>{visible(client.client_id) || "(no id)"}</bdi>
+      {client.software.length > 0 && <div class="muted">{visible(few(client.software))}</div>}
       {client.groups.length > 0 && <div class="muted">Group {visible(few(client.groups))}</div>}
       {client.trouble && <div class="trouble">{visible(capitalized(client.trouble))}</div>}
     </>
@@ -48,7 +49,6 @@ const COLUMNS: Column<Client>[] = [
   ["Client", (client) => <Name client={client} />, "wide", "client_id"],
   ["User", ({ user }) => <div class="wrap">{visible(user)}</div>, "text", "user"],
   ["Address", ({ address }) => address, "text", "address"],
-  ["Software", ({ software }) => <div class="wrap">{visible(few(software))}</div>, "text", "software"],
   ["Open", ({ connections }) => count(connections), "number", "connections"],
   ["Writes", (client) => <Topics names={client.writes} client={client} />, "text", "writes"],
   ["Reads", (client) => <Topics names={client.reads} client={client} />, "text", "reads"],
