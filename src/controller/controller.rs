@@ -19,6 +19,7 @@ pub mod client_quotas;
 pub mod configs;
 pub mod context;
 mod cordon;
+mod current_step;
 pub mod driver;
 pub mod elect_leaders;
 pub mod elections;

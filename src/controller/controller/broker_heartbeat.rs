@@ -67,6 +67,20 @@ impl ControllerRequest for BrokerHeartbeatRequest {
         })
     }
 
+    fn interim_response(&self, image: &MetadataImage) -> Option<BrokerHeartbeatResponse> {
+        let broker = image.broker(NodeId(self.broker_id))?;
+        let serves = broker.epoch.0 == self.broker_epoch && !broker.fenced;
+        let has_lost_directory =
+            broker.directories.iter().any(|id| self.offline_log_dirs.contains(id));
+        let asks_for_change = self.want_fence || self.want_shut_down || has_lost_directory;
+
+        (serves && !asks_for_change).then(|| BrokerHeartbeatResponse {
+            is_caught_up: self.current_metadata_offset >= broker.epoch.0,
+            is_fenced: false,
+            ..BrokerHeartbeatResponse::default()
+        })
+    }
+
     fn decide(&self, context: &mut Context<'_>) -> ControllerResult<BrokerHeartbeatResponse> {
         let id = NodeId(self.broker_id);
         let Some(broker) = context.image.broker(id).filter(|it| it.epoch.0 == self.broker_epoch)

@@ -7,7 +7,9 @@
 //! A single node writes no NoOp records, because there are no other brokers to keep informed. So an
 //! idle broker does not write to its disk.
 
+use std::future::poll_fn;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,12 +26,14 @@ use crate::config::safeguards::Safeguards;
 use crate::config::topic::{TOPIC_OPTIONS, inherited};
 use crate::controller::bootstrap;
 use crate::controller::context::Settings;
+use crate::controller::current_step::{CurrentStep, StepGuard};
 use crate::controller::features::{self, UnsupportedFeature};
 use crate::controller::handle::ControllerHandle;
 use crate::controller::request::{ControllerError, Operation};
 use crate::controller::snapshot_generator::SnapshotGenerator;
 use crate::directory::flusher::Flusher;
 use crate::env::clock::Clock;
+use crate::env::disk::Disk;
 use crate::env::erased::DynEnv;
 use crate::env::{Branches, Env};
 use crate::log::LogConfig;
@@ -225,6 +229,7 @@ pub async fn open(
         session_timeout: options.session_timeout,
         bootstrap,
         queue,
+        current_step: handle.current_step.clone(),
         status,
         committed,
         images,
@@ -344,6 +349,7 @@ pub struct Controller {
     /// The first records of a new cluster.
     bootstrap: Vec<MetadataRecord>,
     queue: mpsc::Receiver<Box<dyn Operation>>,
+    current_step: CurrentStep,
     status: watch::Receiver<QuorumStatus>,
     /// The state after all committed records that were read so far.
     committed: Replay,
@@ -381,7 +387,7 @@ impl Controller {
     /// Runs until the metadata log fails.
     pub async fn run(mut self) {
         let why: Arc<str> = loop {
-            match self.step().await {
+            match self.step_beside_other_tasks().await {
                 Ok(()) => {}
                 Err(StartError::Unused) => return info!("controller shut down"),
                 Err(error) => break error.to_string().into(),
@@ -397,6 +403,18 @@ impl Controller {
         while let Some(operation) = self.queue.recv().await {
             operation.fail(stopped.clone());
         }
+    }
+
+    /// A step of the active controller may compute for seconds. Its thread may be the one that polls
+    /// the sockets and timers of votes and heartbeats, so it hands those over first.
+    async fn step_beside_other_tasks(&mut self) -> Result<(), StartError> {
+        if self.term.is_none() {
+            return self.step().await;
+        }
+
+        let disk = self.env.disk().clone();
+        let mut step = pin!(self.step());
+        poll_fn(|context| disk.may_block(|| step.as_mut().poll(context))).await
     }
 
     /// Waits for one event, and handles it.
@@ -415,6 +433,7 @@ impl Controller {
             biased;
             changed = self.status.changed() => {
                 changed.map_err(|_| StartError::Failed { why: "it was closed".to_owned() })?;
+                let _step = self.begin_step();
                 self.on_status().await
             }
             taken = self.queue.recv_many(&mut operations, operations_max) => {
@@ -429,6 +448,7 @@ impl Controller {
                 if !self.brokers.can_hear() {
                     return Ok(());
                 }
+                let _step = self.begin_step();
                 let term = self.term.as_mut().expect("only a term has plans");
                 term.follow_quorum(&self.env, &self.quorum);
                 let done = term.on_wake(&self.env, &self.quorum, &self.settings).await;
@@ -443,11 +463,20 @@ impl Controller {
         }
     }
 
+    /// `None` without a term: only the active controller has a current image to answer by.
+    fn begin_step(&self) -> Option<StepGuard> {
+        self.term.as_ref()?;
+
+        let committed = self.images.borrow().clone();
+        Some(self.current_step.begin(committed, self.env.clock().now()))
+    }
+
     async fn on_operations(
         &mut self,
         operations: Vec<Box<dyn Operation>>,
     ) -> Result<(), StartError> {
         let _appending = self.quorum.hold_appends().await;
+        let _step = self.begin_step();
         if let Some(term) = &mut self.term {
             term.follow_quorum(&self.env, &self.quorum);
             term.follow_connections(|process| self.brokers.is_connected(process));

@@ -9,6 +9,7 @@ use crate::client::CallError;
 use crate::client::any_request::{AnyRequest, AnyResponse};
 use crate::client::envelope::{self, Caller};
 use crate::client::pool::Peer;
+use crate::controller::current_step::{CurrentStep, LONG_STEP_MIN};
 use crate::controller::heartbeat_connections::HeartbeatConnections;
 use crate::controller::mutation_quota::OverQuota;
 use crate::controller::request::ControllerError;
@@ -34,10 +35,11 @@ const OWN_CONTROLLER_WAIT_MAX: Duration = Duration::from_millis(250);
 
 pub struct ControllerHandle {
     env: DynEnv,
-    operations: mpsc::Sender<Box<dyn Operation>>,
+    pub(super) operations: mpsc::Sender<Box<dyn Operation>>,
     metadata: MetadataHandle,
     quorum: Quorum,
     heartbeat_connections: HeartbeatConnections,
+    pub(super) current_step: CurrentStep,
     authorizer: Arc<Authorizer>,
     credentials: watch::Receiver<Credentials>,
 }
@@ -53,6 +55,7 @@ impl Clone for ControllerHandle {
             metadata: metadata.clone(),
             quorum: quorum.clone(),
             heartbeat_connections: heartbeat_connections.clone(),
+            current_step: self.current_step.clone(),
             authorizer: self.authorizer.clone(),
             credentials: self.credentials.clone(),
         }
@@ -73,6 +76,7 @@ impl ControllerHandle {
             metadata,
             quorum,
             heartbeat_connections: HeartbeatConnections::default(),
+            current_step: CurrentStep::default(),
             authorizer,
             credentials,
         }
@@ -201,10 +205,61 @@ impl ControllerHandle {
         requester: Option<Requester>,
         deadline: Instant,
     ) -> Committed<R> {
+        let clock = self.env.clock();
         let stopped = || ControllerError::Stopped { why: "its task ended".into() };
-        let (operation, committed) = operation(request, requester, deadline);
+        let broker = request.heartbeat().map(|heartbeat| heartbeat.broker);
+
+        // Further heartbeats of the same broker would only fill the queue.
+        if broker.is_some_and(|broker| self.current_step.has_queued(broker))
+            && let Some(answer) = self.interim_answer(&*request, requester.as_ref())
+        {
+            return Ok(answer);
+        }
+
+        let queued_at = clock.now();
+        let (operation, mut committed) =
+            operation(request.clone(), requester.clone(), queued_at, deadline);
         self.operations.send(operation).await.map_err(|_| stopped())?;
-        committed.await.unwrap_or_else(|_| Err(stopped()))
+
+        let Some(broker) = broker else {
+            return committed.await.unwrap_or_else(|_| Err(stopped()));
+        };
+        loop {
+            if let Ok(done) = clock.timeout(LONG_STEP_MIN, &mut committed).await {
+                return done.unwrap_or_else(|_| Err(stopped()));
+            }
+
+            if let Some(answer) = self.interim_answer(&*request, requester.as_ref()) {
+                self.current_step.on_queued(broker, queued_at);
+                return Ok(answer);
+            }
+        }
+    }
+
+    /// The answer to a heartbeat during a long step of the controller; see `current_step`.
+    fn interim_answer<R: ControllerRequest>(
+        &self,
+        request: &R,
+        requester: Option<&Requester>,
+    ) -> Option<(R::Response, Offset)> {
+        let now = self.env.clock().now();
+        let image = self.current_step.image_if_long(now)?;
+
+        // A step is also long if its disk hangs. The other voters then elect another controller.
+        let status = self.quorum.status().borrow().clone();
+        if status.led.is_none() || self.quorum.disk().is_blocked() {
+            return None;
+        }
+
+        if let Some(Requester { caller, required: Some(required), .. }) = requester {
+            let client = (&caller.principal(), caller.address);
+            let access = self.authorizer.access(client, R::API.name(), || now);
+            access.with_acls(&image.acls).check_cluster(*required).ok()?;
+        }
+
+        // The step may have fenced the broker since. The newest end tells it what it has to read.
+        let response = request.interim_response(&image)?;
+        Some((response, status.committed_end))
     }
 
     /// Forwards the request to the controller on another node. If the connection breaks, the outcome is

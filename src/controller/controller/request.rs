@@ -13,6 +13,7 @@ use crate::client::envelope::Caller;
 use crate::controller::context::Context;
 use crate::controller::mutation_quota::OverQuota;
 use crate::controller::sessions::Heartbeat;
+use crate::metadata::image::MetadataImage;
 use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::MetadataRecord;
@@ -45,6 +46,11 @@ pub trait ControllerRequest: Request + Sized + Send + Sync + 'static {
 
     /// The heartbeat in this request, if it has one.
     fn heartbeat(&self) -> Option<Heartbeat> {
+        None
+    }
+
+    /// The response to a heartbeat that need not wait for a decision, by the committed image.
+    fn interim_response(&self, _: &MetadataImage) -> Option<Self::Response> {
         None
     }
 
@@ -152,6 +158,7 @@ pub struct Requester {
 /// A request in the controller's queue, of any type.
 pub trait Operation: Send + 'static {
     fn api(&self) -> ApiKey;
+    fn queued_at(&self) -> Instant;
     /// The request is not decided after this time.
     fn deadline(&self) -> Instant;
     fn heartbeat(&self) -> Option<Heartbeat>;
@@ -166,6 +173,7 @@ pub trait Operation: Send + 'static {
 struct PendingRequest<R: ControllerRequest> {
     request: Arc<R>,
     requester: Option<Requester>,
+    queued_at: Instant,
     deadline: Instant,
     response: Option<R::Response>,
     reply: oneshot::Sender<Committed<R>>,
@@ -174,15 +182,21 @@ struct PendingRequest<R: ControllerRequest> {
 pub fn operation<R: ControllerRequest>(
     request: Arc<R>,
     requester: Option<Requester>,
+    queued_at: Instant,
     deadline: Instant,
 ) -> (Box<dyn Operation>, oneshot::Receiver<Committed<R>>) {
     let (reply, committed) = oneshot::channel();
-    (Box::new(PendingRequest { request, requester, deadline, response: None, reply }), committed)
+    let pending = PendingRequest { request, requester, queued_at, deadline, response: None, reply };
+    (Box::new(pending), committed)
 }
 
 impl<R: ControllerRequest> Operation for PendingRequest<R> {
     fn api(&self) -> ApiKey {
         R::API
+    }
+
+    fn queued_at(&self) -> Instant {
+        self.queued_at
     }
 
     fn deadline(&self) -> Instant {
