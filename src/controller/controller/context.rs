@@ -32,6 +32,7 @@ pub struct Context<'a> {
     /// The configuration layers of the broker, with the dynamic ones from the image.
     pub layers: &'a Layers,
     pub sessions: &'a Sessions,
+    /// The time up to which `sessions` has all heartbeats. Behind a long decision it is in the past.
     pub now: Instant,
     /// Milliseconds since 1970.
     pub wall_ms: i64,

@@ -1,4 +1,9 @@
 //! The time in which this node is the active controller: one epoch of the quorum.
+//!
+//! A request is decided as of the time at which it entered the queue. The controller has read all
+//! heartbeats up to that time, and none after it. By the clock, all brokers would seem silent after
+//! a long decision: none could be elected, and the next heartbeat of each would need a look at its
+//! partitions, which could take so long that they all seem silent again.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -57,6 +62,9 @@ pub struct Term {
     /// Decisions that are not committed yet, oldest first.
     pending: VecDeque<PendingBatch>,
     sessions: Sessions,
+    /// The time as of which the last decision was made. It never goes back, so a broker that one
+    /// decision has missed also counts as missed at its next heartbeat, which makes up for that.
+    decided_as_of: Instant,
     tasks: PeriodicTasks,
     /// Brokers whose processes seem to have ended, and the time to check them.
     suspects: Vec<Suspect>,
@@ -84,6 +92,7 @@ impl Term {
             led,
             layers: settings.layers_at(replay.image()),
             sessions: Sessions::new(settings.node, session_timeout, replay.image(), now),
+            decided_as_of: now,
             tasks: PeriodicTasks::new(settings, |bound| env.duration(bound), now),
             suspects: vec![],
             check_suspects_at: None,
@@ -157,8 +166,10 @@ impl Term {
         settings: &Settings,
     ) -> Result<(), StartError> {
         let now = env.clock().now();
+        self.decided_as_of = now;
+
         let silent = self.sessions.take_ended(now);
-        let context = self.context(settings, env.clock(), now, quorum.kraft_version());
+        let context = self.context(settings, env.clock(), quorum.kraft_version());
         let records = broker_heartbeat::fence(&context, &silent);
         if !records.is_empty() {
             let brokers: Vec<String> = silent.iter().map(|id| id.0.to_string()).collect();
@@ -173,7 +184,7 @@ impl Term {
         if self.check_suspects_at.is_some_and(|at| at <= now) {
             self.check_suspects(env, quorum, settings).await?;
         }
-        let (context, tasks) = self.split(settings, env.clock(), now, quorum.kraft_version());
+        let (context, tasks) = self.split(settings, env.clock(), quorum.kraft_version());
         let records = tasks.run(&context);
         // On a full disk these tasks are skipped until their next time, except for elections.
         self.tasks.on_appended(now);
@@ -203,7 +214,7 @@ impl Term {
     ) -> Result<(), StartError> {
         let now = env.clock().now();
         let mut suspects = std::mem::take(&mut self.suspects);
-        let context = self.context(settings, env.clock(), now, quorum.kraft_version());
+        let context = self.context(settings, env.clock(), quorum.kraft_version());
         suspects.retain(|suspect| broker_heartbeat::is_dead(&context, suspect));
         let records = broker_heartbeat::fence_dead(&context, &suspects);
         self.check_suspects_at = (!suspects.is_empty()).then(|| now.after(SUSPECT_CHECK_INTERVAL));
@@ -222,17 +233,15 @@ impl Term {
         &'a mut self,
         settings: &'a Settings,
         clock: &impl Clock,
-        now: Instant,
         kraft_version: KRaftVersion,
     ) -> Context<'a> {
-        self.split(settings, clock, now, kraft_version).0
+        self.split(settings, clock, kraft_version).0
     }
 
     fn split<'a>(
         &'a mut self,
         settings: &'a Settings,
         clock: &impl Clock,
-        now: Instant,
         kraft_version: KRaftVersion,
     ) -> (Context<'a>, &'a mut PeriodicTasks) {
         self.index.follow(self.replay.image());
@@ -247,7 +256,7 @@ impl Term {
             settings,
             layers: &self.layers,
             sessions: &self.sessions,
-            now,
+            now: self.decided_as_of,
             wall_ms: clock.wall_ms(),
             mutations: &mut self.mutations,
             scans: &mut self.scans,
@@ -266,6 +275,8 @@ impl Term {
         mut operation: Box<dyn Operation>,
     ) -> Result<(), StartError> {
         let (api, now) = (operation.api(), env.clock().now());
+        self.decided_as_of = self.decided_as_of.max(operation.queued_at());
+
         let requester = operation.requester();
         let access = match self.authorize(requester.as_ref(), api, now) {
             Ok(access) => access,
@@ -286,15 +297,13 @@ impl Term {
         }
         let caller = requester.as_ref().map(|it| &*it.caller);
         self.mutations.begin(requester.as_ref().map_or(OverQuota::Refuse, |it| it.over_quota));
-        let mut context = self.context(settings, env.clock(), now, quorum.kraft_version());
+        let mut context = self.context(settings, env.clock(), quorum.kraft_version());
         (context.caller, context.access) = (caller, access);
         let ControllerResult { records, warning, kraft_version, .. } =
             operation.decide(&mut context);
-        heartbeat.inspect(|heartbeat| self.sessions.on_heartbeat(heartbeat, now));
-        for silent in
-            heartbeat.map_or(Vec::new(), |it| self.sessions.silent_for_all(it.broker, now))
-        {
-            self.on_broker_lost(silent, now);
+        if let Some(heartbeat) = heartbeat {
+            self.sessions.on_heartbeat(heartbeat, now);
+            self.lose_silent_brokers(heartbeat.broker, now);
         }
         if let Some(why) = warning {
             warn!(%api, why, "refused");
@@ -335,6 +344,13 @@ impl Term {
                 operation.fail(ControllerError::NotController);
                 Err(error)
             }
+        }
+    }
+
+    /// To be called after a heartbeat of `reporter`, which may be the last one to miss a broker.
+    fn lose_silent_brokers(&mut self, reporter: NodeId, now: Instant) {
+        for silent in self.sessions.silent_for_all(reporter, self.decided_as_of) {
+            self.on_broker_lost(silent, now);
         }
     }
 

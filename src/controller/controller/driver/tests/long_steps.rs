@@ -10,7 +10,7 @@ use crate::controller::context::Context;
 use crate::controller::current_step::LONG_STEP_MIN;
 use crate::controller::heartbeat_connections::HeartbeatGuard;
 use crate::controller::request::{Committed, ControllerResult, Requester};
-use crate::controller::sessions::Heartbeat;
+use crate::controller::sessions::{Heartbeat, Presence};
 use crate::protocol::api::ApiKey;
 use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
 use crate::types::{BrokerEpoch, Instant};
@@ -176,4 +176,15 @@ async fn a_broker_that_is_silent_during_a_long_decision_is_fenced_after_it() {
     scene.queue(|scene, _| scene.clock.advance(SESSION)).await.unwrap();
     settle().await;
     assert!(node.image().broker(BROKER).unwrap().fenced);
+}
+
+#[tokio::test]
+async fn a_decision_behind_a_long_one_does_not_take_the_waiting_brokers_for_silent() {
+    let (_node, scene) = Scene::new().await;
+
+    let long = scene.queue(|scene, _| scene.beat_for_two_sessions());
+    let next = scene.queue(|_, context| context.sessions.presence(BROKER, context.now));
+
+    long.await.unwrap();
+    assert_eq!(next.await.unwrap(), Presence::Present);
 }
