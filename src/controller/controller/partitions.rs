@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::controller::api_error::ApiError;
 use crate::controller::context::Context;
 use crate::controller::cordon;
-use crate::controller::placement::{PlacementError, ReplicaPlacer};
+use crate::controller::placement::{PlacementError, ReplicaPlacer, SharedPlacer};
 use crate::controller::request::{self, ControllerError, ControllerRequest, ControllerResult};
 use crate::controller::topics::BATCH_RECORDS_MAX;
 use crate::metadata::image::MetadataImage;
@@ -41,7 +41,7 @@ impl ControllerRequest for CreatePartitionsRequest {
     fn decide(&self, context: &mut Context<'_>) -> ControllerResult<CreatePartitionsResponse> {
         let mut records = Vec::new();
         let mut response = CreatePartitionsResponse::default();
-        let cordoned = cordon::cordoned_brokers(context);
+        let mut placer = SharedPlacer::default();
         for (topic, repeated) in distinct_topics(&self.topics) {
             let added = if repeated {
                 Err(ApiError::new(ErrorCode::InvalidRequest, "Duplicate topic name."))
@@ -49,7 +49,7 @@ impl ControllerRequest for CreatePartitionsRequest {
                 create_one(
                     context,
                     topic,
-                    &cordoned,
+                    &mut placer,
                     BATCH_RECORDS_MAX.saturating_sub(records.len()),
                 )
             };
@@ -100,7 +100,7 @@ fn distinct_topics(topics: &[CreatePartitionsTopic]) -> Vec<(&CreatePartitionsTo
 fn create_one(
     context: &mut Context<'_>,
     requested: &CreatePartitionsTopic,
-    cordoned: &BTreeSet<NodeId>,
+    placer: &mut SharedPlacer,
     room: usize,
 ) -> Result<Vec<MetadataRecord>, ApiError> {
     let allowed = context.access.check_topic(Operation::Alter, &requested.name);
@@ -145,8 +145,8 @@ fn create_one(
             (has..).zip(by_hand).map(check).collect::<Result<_, _>>()?
         }
         None => {
-            let mut placer = ReplicaPlacer::without(cordoned, context.image, context.rng);
-            let place = |_| place_replicas(&mut placer, context.image, replication_factor as i16);
+            let placer = placer.for_next_topic(context);
+            let place = |_| place_replicas(placer, context.image, replication_factor as i16);
             (0..additional).map(place).collect::<Result<_, _>>()?
         }
     };

@@ -6,13 +6,17 @@
 //!
 //! Racks and brokers are shuffled before each turn. In a fixed order a broker would always have the same
 //! second replica, which would inherit all its partitions when it stops.
+//!
+//! Each topic begins with a turn of its own, so that its leaders are even. A request may have thousands
+//! of small topics, so that shuffle draws only the racks and brokers that the topic uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::controller::context::Rng;
+use crate::controller::context::{Context, Rng};
+use crate::controller::cordon;
 use crate::metadata::image::MetadataImage;
-use crate::types::NodeId;
+use crate::types::{NodeId, steps};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlacementError {
@@ -27,6 +31,10 @@ pub enum PlacementError {
     )]
     AllFenced { wanted: usize },
 }
+
+/// The placer that the topics of one request share.
+#[derive(Default)]
+pub(super) struct SharedPlacer(Option<ReplicaPlacer>);
 
 pub struct ReplicaPlacer {
     racks: Rotation<Rack>,
@@ -44,6 +52,21 @@ struct Rack {
 struct Rotation<T> {
     items: Vec<T>,
     start: usize,
+    /// The items before this position have their places in this turn. The others are drawn on demand.
+    drawn_end: usize,
+}
+
+impl SharedPlacer {
+    pub fn for_next_topic(&mut self, context: &mut Context<'_>) -> &mut ReplicaPlacer {
+        if let Some(placer) = &mut self.0 {
+            placer.begin_topic(context.rng);
+        }
+
+        self.0.get_or_insert_with(|| {
+            let cordoned = cordon::cordoned_brokers(context);
+            ReplicaPlacer::without(&cordoned, context.image, context.rng)
+        })
+    }
 }
 
 impl ReplicaPlacer {
@@ -51,19 +74,20 @@ impl ReplicaPlacer {
         ReplicaPlacer::without(&BTreeSet::new(), image, chance)
     }
 
-    pub(super) fn without(
+    fn without(
         cordoned: &BTreeSet<NodeId>,
         image: &MetadataImage,
         chance: &mut Rng,
     ) -> ReplicaPlacer {
         let mut racks: BTreeMap<Option<Arc<str>>, Rack> = BTreeMap::new();
         for broker in image.brokers.values().filter(|broker| !cordoned.contains(&broker.id)) {
+            steps::count();
             let rack = racks.entry(broker.rack.clone()).or_default();
             let brokers = if broker.fenced { &mut rack.fenced } else { &mut rack.active };
             brokers.items.push(broker.id);
         }
         let mut rng = Rng::new(chance.next_u64());
-        let mut racks = Rotation { items: racks.into_values().collect(), start: 0 };
+        let mut racks = Rotation { items: racks.into_values().collect(), ..Rotation::default() };
         racks.shuffle(&mut rng);
         for rack in &mut racks.items {
             rack.active.shuffle(&mut rng);
@@ -72,23 +96,39 @@ impl ReplicaPlacer {
         ReplicaPlacer { racks, registered: image.brokers.len() - cordoned.len(), rng }
     }
 
+    /// Makes the next partitions independent of those that were placed so far.
+    fn begin_topic(&mut self, chance: &mut Rng) {
+        self.rng = Rng::new(chance.next_u64());
+
+        // The racks that were not drawn are still as the last call has left them.
+        for rack in &mut self.racks.items[..self.racks.drawn_end] {
+            rack.active.restart();
+            rack.fenced.restart();
+        }
+        self.racks.restart();
+    }
+
     /// The replicas of the next partition, the leader first.
     pub fn place(&mut self, wanted: usize) -> Result<Vec<NodeId>, PlacementError> {
         if wanted > self.registered {
             return Err(PlacementError::NotEnoughBrokers { wanted, registered: self.registered });
         }
-        let first = self.racks.iter().find_map(|rack| rack.active.iter().next());
-        let leader = *first.ok_or(PlacementError::AllFenced { wanted })?;
-        let mut replicas = vec![leader];
+
+        let rack_count = self.racks.items.len();
+        let first = (0..rack_count).find_map(|rack| {
+            let rack = self.racks.nth(rack, &mut self.rng)?;
+            rack.active.nth(0, &mut self.rng).copied()
+        });
+        let leader = first.ok_or(PlacementError::AllFenced { wanted })?;
+
         // Each round takes one broker from each rack.
-        for depth in 0.. {
-            if replicas.len() >= wanted {
-                break;
-            }
-            let round = self.racks.iter().filter_map(|rack| rack.nth(depth));
-            replicas.extend(round.filter(|id| *id != leader));
-        }
-        replicas.truncate(wanted);
+        let rounds = (0..).flat_map(|depth| (0..rack_count).map(move |rack| (rack, depth)));
+        let brokers = rounds.filter_map(|(rack, depth)| {
+            self.racks.nth(rack, &mut self.rng)?.nth(depth, &mut self.rng)
+        });
+        let followers = brokers.filter(|&id| id != leader);
+        let replicas = Vec::from_iter(std::iter::once(leader).chain(followers).take(wanted));
+
         if self.racks.advance(&mut self.rng) {
             for rack in &mut self.racks.items {
                 rack.active.advance(&mut self.rng);
@@ -102,20 +142,41 @@ impl ReplicaPlacer {
 
 impl Rack {
     /// The broker with this number: the active ones come first.
-    fn nth(&self, depth: usize) -> Option<NodeId> {
-        self.active.iter().chain(self.fenced.iter()).nth(depth).copied()
+    fn nth(&mut self, depth: usize, rng: &mut Rng) -> Option<NodeId> {
+        match depth.checked_sub(self.active.items.len()) {
+            None => self.active.nth(depth, rng).copied(),
+            Some(depth) => self.fenced.nth(depth, rng).copied(),
+        }
     }
 }
 
 impl<T> Default for Rotation<T> {
     fn default() -> Rotation<T> {
-        Rotation { items: Vec::new(), start: 0 }
+        Rotation { items: Vec::new(), start: 0, drawn_end: 0 }
     }
 }
 
 impl<T> Rotation<T> {
-    fn iter(&self) -> impl Iterator<Item = &T> {
-        self.items[self.start..].iter().chain(&self.items[..self.start])
+    /// The item that comes so many places after the first one.
+    fn nth(&mut self, number: usize, rng: &mut Rng) -> Option<&mut T> {
+        let len = self.items.len();
+        if number >= len {
+            return None;
+        }
+
+        let position = (self.start + number) % len;
+        while self.drawn_end <= position {
+            steps::count();
+            self.items.swap(self.drawn_end, self.drawn_end + rng.below(len - self.drawn_end));
+            self.drawn_end += 1;
+        }
+        Some(&mut self.items[position])
+    }
+
+    /// Begins a turn whose order is not drawn yet.
+    fn restart(&mut self) {
+        self.start = 0;
+        self.drawn_end = 0;
     }
 
     /// Lets the next item come first. Returns whether that begins a turn.
@@ -132,6 +193,7 @@ impl<T> Rotation<T> {
         for last in (1..self.items.len()).rev() {
             self.items.swap(last, rng.below(last + 1));
         }
+        self.drawn_end = self.items.len();
     }
 }
 
@@ -208,6 +270,21 @@ mod tests {
         assert_ne!(placer.place(2).unwrap(), placer.place(2).unwrap());
     }
 
+    #[test]
+    fn each_topic_of_a_request_has_even_leaders_whatever_came_before_it() {
+        for racks in [[None; 3], [Some("a"), Some("b"), Some("c")]] {
+            let brokers = Vec::from_iter((0..6).map(|id| (id as i32, racks[id % 3], false)));
+            let mut placer = placer(&brokers, 1);
+            let mut chance = Rng::new(2);
+
+            for partitions in (1..=6).cycle().take(60) {
+                placer.begin_topic(&mut chance);
+                let leaders = (0..partitions).map(|_| placer.place(3).unwrap()[0]);
+                assert_eq!(BTreeSet::from_iter(leaders).len(), partitions);
+            }
+        }
+    }
+
     /// How often each pair of brokers is the first and the second replica.
     fn pairs(placed: impl Iterator<Item = Vec<NodeId>>) -> BTreeMap<(NodeId, NodeId), usize> {
         let mut counts = BTreeMap::new();
@@ -235,7 +312,12 @@ mod tests {
             );
             let seeds = 0..partitions as u64;
             let many_topics = pairs(seeds.map(|seed| placer(&brokers, seed).place(3).unwrap()));
-            for pairs in [one_topic, many_topics] {
+            let mut chance = Rng::new(2);
+            let one_request = pairs((0..partitions).map(|_| {
+                one.begin_topic(&mut chance);
+                one.place(3).unwrap()
+            }));
+            for pairs in [one_topic, many_topics, one_request] {
                 assert_eq!(pairs.len(), count * heirs, "{count} brokers in {racks} racks");
                 assert!(pairs.values().all(|n| (140..260).contains(n)), "{pairs:?}");
             }

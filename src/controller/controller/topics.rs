@@ -23,9 +23,8 @@ use crate::config::stored::STORED_BY_TOPICS;
 use crate::config::topic::{TOPIC_OPTIONS, fallbacks};
 use crate::controller::api_error::ApiError;
 use crate::controller::context::Context;
-use crate::controller::cordon;
 use crate::controller::partitions::{self, PartitionAssignment};
-use crate::controller::placement::ReplicaPlacer;
+use crate::controller::placement::SharedPlacer;
 use crate::controller::request::{self, ControllerError, ControllerRequest, ControllerResult};
 use crate::metadata::image::ConfigResource;
 use crate::metadata::topic::NAME_LEN_MAX;
@@ -44,8 +43,8 @@ use crate::protocol::messages::remove_topic_record::RemoveTopicRecord;
 use crate::protocol::messages::topic_record::TopicRecord;
 use crate::protocol::wire::Text;
 use crate::security::acl::Operation;
+use crate::types::TopicId;
 use crate::types::cold::{ColdCollect, ColdSort};
-use crate::types::{NodeId, TopicId};
 
 #[cfg(test)]
 mod tests;
@@ -68,12 +67,12 @@ impl ControllerRequest for CreateTopicsRequest {
         }
         let mut records = Vec::new();
         let mut response = CreateTopicsResponse::default();
-        let cordoned = cordon::cordoned_brokers(context);
+        let mut placer = SharedPlacer::default();
         for (topic, repeated) in distinct_topics(&self.topics) {
             let created = if repeated {
                 Err(ApiError::new(ErrorCode::InvalidRequest, "Duplicate topic name."))
             } else {
-                create_one(context, topic, &cordoned)
+                create_one(context, topic, &mut placer)
             };
             let result = match created {
                 Ok((topic_records, result)) => {
@@ -165,7 +164,7 @@ type Created = (Vec<MetadataRecord>, CreatableTopicResult);
 fn create_one(
     context: &mut Context<'_>,
     topic: &CreatableTopic,
-    cordoned: &BTreeSet<NodeId>,
+    placer: &mut SharedPlacer,
 ) -> Result<Created, ApiError> {
     if &*topic.name == METADATA_TOPIC {
         let message = format!("Creation of internal topic {METADATA_TOPIC} is prohibited.");
@@ -187,7 +186,7 @@ fn create_one(
     }
     let overrides = check_configs(topic, context.layers)?;
     super::configs::check_may_tier(context.image, &topic.name, overrides.get(TIERED))?;
-    let assignments = assign(context, topic, cordoned)?;
+    let assignments = assign(context, topic, placer)?;
     super::schemas::check_options(context.image, &topic.name, assignments.len(), &overrides)?;
     super::mirrors::check_new_topic(context.image, &topic.name, &overrides)?;
     context.admit_mutations(assignments.len())?;
@@ -254,7 +253,7 @@ fn check_configs(
 fn assign(
     context: &mut Context<'_>,
     topic: &CreatableTopic,
-    cordoned: &BTreeSet<NodeId>,
+    placer: &mut SharedPlacer,
 ) -> Result<Vec<PartitionAssignment>, ApiError> {
     if !topic.assignments.is_empty() {
         return validate_manual_assignments(context, topic);
@@ -276,8 +275,8 @@ fn assign(
         -1 => settings.default_replication_factor,
         factor => factor,
     };
-    let mut placer = ReplicaPlacer::without(cordoned, context.image, context.rng);
-    let place = |_| partitions::place_replicas(&mut placer, context.image, replication_factor);
+    let placer = placer.for_next_topic(context);
+    let place = |_| partitions::place_replicas(placer, context.image, replication_factor);
     (0..count).map(place).collect()
 }
 

@@ -405,12 +405,12 @@ fn a_name_with_dots_is_not_compared_with_all_others() {
 }
 
 #[test]
-fn a_request_asks_once_which_brokers_are_cordoned() {
+fn a_request_looks_at_each_broker_once_for_its_cordon_and_once_for_its_rack() {
     let creation = request((0..10).map(|n| topic(&format!("t{n}"), 1, 1)).collect());
     let steps_among = |brokers| {
         let mut controller = TestController::with_brokers(brokers);
         controller.with_context(|context| steps::measure(|| _ = creation.decide(context)))
     };
 
-    assert_eq!(steps_among(30) - steps_among(3), 27);
+    assert_eq!(steps_among(30) - steps_among(3), 2 * 27);
 }
