@@ -26,6 +26,10 @@ pub struct Layout {
     pub partitions: Vec<Partition>,
     /// The moves between brokers that are under way.
     pub running: Vec<Move>,
+    /// The racks of the registered brokers, and the brokers that are up. `survey` would search all
+    /// brokers for each partition.
+    racks: BTreeMap<i32, Option<String>>,
+    up: BTreeSet<i32>,
     places: Places,
     dirs: LogDirs,
     /// The topics on the disks that this user may not describe, and `ANY_TOPIC` if there may be more.
@@ -69,7 +73,17 @@ impl Layout {
         }
 
         let hidden = dirs.hidden_topics(admin, &partitions, &[ANY_TOPIC]).await?;
-        Ok(Layout { survey, partitions, running, places: Places::of(&dirs), dirs, hidden })
+        let racks = survey.brokers.iter().map(|broker| (broker.id, broker.rack.clone()));
+        Ok(Layout {
+            racks: racks.cold_collect(),
+            up: up.into_iter().cold_collect(),
+            survey,
+            partitions,
+            running,
+            places: Places::of(&dirs),
+            dirs,
+            hidden,
+        })
     }
 
     pub fn balance(
@@ -79,7 +93,7 @@ impl Layout {
     ) -> Result<Plan, Error> {
         self.check_idle()?;
         let registered = self.survey.brokers.iter().map(|broker| broker.id);
-        let down = joined(registered.clone().filter(|&node| !self.survey.is_up(node)));
+        let down = joined(registered.clone().filter(|node| !self.up.contains(node)));
         if !down.is_empty() {
             return Err(Error::Conflict(format!(
                 "broker {down} is down. Start it, or decommission it"
@@ -96,7 +110,7 @@ impl Layout {
         // A balance promises no certain move, so it succeeds without these partitions.
         plan.left_out.clear();
 
-        let targets: Vec<i32> = registered.filter(|&node| !self.dirs.is_cordoned(node)).collect();
+        let targets = registered.filter(|&node| !self.dirs.is_cordoned(node)).cold_collect();
         let uneven = load::uneven_topics(self, &plan, &targets);
         if !uneven.is_empty() {
             plan.warnings.push(format!(
@@ -192,7 +206,7 @@ impl Layout {
         plan.warnings.extend(self.stalled_moves(&plan.changes));
 
         let added: BTreeSet<i32> = plan.changes.iter().flat_map(Move::added).cold_collect();
-        for node in added.into_iter().filter(|&node| !self.survey.is_up(node)) {
+        for node in added.into_iter().filter(|node| !self.up.contains(node)) {
             plan.warnings
                 .push(format!("broker {node} is down, so the moves to it wait until it is back"));
         }
@@ -248,7 +262,7 @@ impl Layout {
 
     /// Whether new replicas can copy the partition. A dead broker leads until it is fenced.
     fn has_source(&self, partition: &Partition) -> bool {
-        partition.leader.is_some() && partition.isr.iter().any(|&node| self.survey.is_up(node))
+        partition.leader.is_some() && partition.isr.iter().any(|node| self.up.contains(node))
     }
 
     /// Whether the partition leaves an unregistered broker, and no other broker may still come back
@@ -258,7 +272,7 @@ impl Layout {
         let replicas = || partition.replicas.iter().copied();
 
         replicas().any(|node| drained.contains(&node) && is_unregistered(node))
-            && replicas().all(|node| is_unregistered(node) || self.survey.is_up(node))
+            && replicas().all(|node| is_unregistered(node) || self.up.contains(&node))
     }
 
     fn is_stalled(&self, change: &Move) -> bool {
@@ -360,9 +374,9 @@ impl Layout {
 
     fn lost_racks(&self, changes: &[Move]) -> Option<String> {
         let racks = |nodes: &[i32]| {
-            let brokers = self.survey.brokers.iter().filter(|broker| nodes.contains(&broker.id));
-            brokers
-                .map(|broker| broker.rack.as_ref().ok_or(broker.id))
+            let registered = nodes.iter().filter_map(|node| self.racks.get_key_value(node));
+            registered
+                .map(|(node, rack)| rack.as_ref().ok_or(node))
                 .cold_collect::<BTreeSet<_>>()
                 .len()
         };
@@ -378,7 +392,7 @@ impl Layout {
     fn brokers(&self, drained: &[i32]) -> BTreeMap<i32, Broker> {
         let role = |node: i32| match node {
             _ if drained.contains(&node) => Role::Drained,
-            _ if self.survey.is_up(node) && !self.dirs.is_cordoned(node) => Role::Target,
+            _ if self.up.contains(&node) && !self.dirs.is_cordoned(node) => Role::Target,
             _ => Role::LeftOut,
         };
 
@@ -395,7 +409,7 @@ impl Layout {
     fn omissions(&self, brokers: &BTreeMap<i32, Broker>) -> Vec<String> {
         let mut warnings = Vec::new();
         for (&node, _) in brokers.iter().filter(|(_, broker)| broker.role == Role::LeftOut) {
-            warnings.push(match self.survey.is_up(node) {
+            warnings.push(match self.up.contains(&node) {
                 true => cordoned(node),
                 false => format!("broker {node} is down, and gets no replicas"),
             });
@@ -459,7 +473,7 @@ impl Layout {
     }
 
     fn check_registered(&self, node: i32) -> Result<(), Error> {
-        if self.survey.brokers.iter().any(|broker| broker.id == node) {
+        if self.racks.contains_key(&node) {
             return Ok(());
         }
         Err(Error::NotFound(format!(

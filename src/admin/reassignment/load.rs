@@ -1,6 +1,6 @@
 //! What each broker carries before and after a plan. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Plan;
 use super::layout::Layout;
@@ -57,14 +57,18 @@ pub fn of_brokers(layout: &Layout, plan: &Plan) -> BTreeMap<i32, BrokerLoad> {
 }
 
 /// The balanced topics of which one of `brokers` will still lead two partitions more than another.
-pub(super) fn uneven_topics(layout: &Layout, plan: &Plan, brokers: &[i32]) -> Vec<String> {
+pub(super) fn uneven_topics(layout: &Layout, plan: &Plan, brokers: &BTreeSet<i32>) -> Vec<String> {
     let mut uneven = Vec::new();
     for topic in layout.partitions.chunk_by(|one, other| one.topic == other.topic) {
-        let leaders: Vec<&i32> =
-            topic.iter().filter_map(|partition| plan.replicas_of(partition).first()).collect();
-        let counts =
-            brokers.iter().map(|broker| leaders.iter().filter(|&&leader| leader == broker).count());
-        let spread = counts.clone().max().unwrap_or(0) - counts.min().unwrap_or(0);
+        let leaders = topic.iter().filter_map(|partition| plan.replicas_of(partition).first());
+        let mut counts: BTreeMap<i32, usize> = BTreeMap::new();
+        for &leader in leaders.filter(|leader| brokers.contains(leader)) {
+            *counts.entry(leader).or_default() += 1;
+        }
+
+        let most = counts.values().copied().max().unwrap_or(0);
+        let least = counts.values().copied().min().filter(|_| counts.len() == brokers.len());
+        let spread = most - least.unwrap_or(0);
 
         if spread > 1 && topic.iter().all(|partition| plan.elected.contains(&partition.id())) {
             uneven.push(topic[0].topic.clone());

@@ -6,13 +6,15 @@
 //!
 //! A step may raise a later measure, which usually recovers in its own turn. If one does not, the search is
 //! repeated with only those steps that stay within `Limits`. So no measure ends worse than it began.
+//!
+//! The work for a topic depends on the brokers that have its replicas, and not on all brokers.
 
-use std::cmp::Reverse;
-use std::collections::VecDeque;
-use std::ops::RangeInclusive;
+use std::collections::{BTreeSet, VecDeque};
+use std::iter::successors;
+use std::ops::{Bound, RangeInclusive};
 
 use super::model::{Duty, Load, Model, Scope};
-use crate::types::cold::ColdSort;
+use crate::types::cold::{ColdCollect, ColdSort};
 
 /// Brokers are even if their bytes differ by no more than this, or than the mean divided by `TOLERANCE_DIVISOR`.
 pub(super) const BYTES_NEGLIGIBLE: u64 = 64 << 10;
@@ -33,7 +35,7 @@ pub(super) fn run(model: &mut Model<'_>, duties: &[Duty]) {
         let limits = Limits::of(model);
 
         for &duty in duties {
-            effort += Search { model, duty, limits: &limits, is_strict: false, effort: 0 }.run();
+            effort += Search::new(model, duty, &limits).run();
         }
 
         if !Limits::of(model).is_as_even_as(&limits) {
@@ -41,7 +43,7 @@ pub(super) fn run(model: &mut Model<'_>, duties: &[Duty]) {
                 model.assign(partition, replicas.clone());
             }
             for &duty in duties {
-                effort += Search { model, duty, limits: &limits, is_strict: true, effort: 0 }.run();
+                effort += Search { is_strict: true, ..Search::new(model, duty, &limits) }.run();
             }
         }
 
@@ -102,8 +104,13 @@ fn span(
     scope: Scope,
     measure: fn(Load) -> u64,
 ) -> RangeInclusive<u64> {
-    let values = model.targets().iter().map(|&broker| measure(model.load(duty, scope, broker)));
-    values.clone().min().unwrap_or(0)..=values.max().unwrap_or(0)
+    let mut values = Vec::from_iter(model.hosts(duty, scope).map(|(_, load)| measure(load)));
+    if values.len() < model.targets().len() {
+        values.push(0);
+    }
+
+    let least = values.iter().copied().min().unwrap_or(0);
+    least..=values.into_iter().max().unwrap_or(0)
 }
 
 fn mean_bytes(model: &Model<'_>, duty: Duty) -> u64 {
@@ -119,6 +126,24 @@ fn tolerance(mean_bytes: u64) -> u64 {
 enum Measure {
     Count(Scope),
     Bytes,
+}
+
+impl Measure {
+    fn scope(self) -> Scope {
+        match self {
+            Measure::Count(scope) => scope,
+            Measure::Bytes => Scope::ALL,
+        }
+    }
+}
+
+/// Orders the brokers from the emptiest to the fullest.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// In the measure that is being evened out.
+    height: u64,
+    total: Load,
+    broker: usize,
 }
 
 #[derive(Clone, Copy)]
@@ -145,9 +170,20 @@ struct Search<'a, 'b> {
     /// Whether each step must stay within the limits.
     is_strict: bool,
     effort: u64,
+    /// All targets by their total load, as they rank for a topic of which they have nothing.
+    by_total: BTreeSet<Rank>,
 }
 
-impl Search<'_, '_> {
+impl<'a, 'b> Search<'a, 'b> {
+    fn new(model: &'a mut Model<'b>, duty: Duty, limits: &'a Limits) -> Search<'a, 'b> {
+        let by_total = BTreeSet::new();
+        let mut search = Search { model, duty, limits, is_strict: false, effort: 0, by_total };
+
+        let targets = search.model.targets().iter();
+        search.by_total = targets.map(|&broker| search.rank_by_total(broker)).cold_collect();
+        search
+    }
+
     /// Returns its effort.
     fn run(mut self) -> u64 {
         let bytes_tolerance = tolerance(mean_bytes(self.model, self.duty));
@@ -178,53 +214,107 @@ impl Search<'_, '_> {
         self.model.load(self.duty, scope, broker)
     }
 
-    fn height(&self, measure: Measure, broker: usize) -> u64 {
-        match measure {
+    fn rank_by_total(&self, broker: usize) -> Rank {
+        Rank { height: 0, total: self.load(Scope::ALL, broker), broker }
+    }
+
+    fn rank(&self, measure: Measure, broker: usize) -> Rank {
+        let by_total = self.rank_by_total(broker);
+        let height = match measure {
             Measure::Count(scope) => self.load(scope, broker).count,
-            Measure::Bytes => self.load(Scope::ALL, broker).bytes,
+            Measure::Bytes => by_total.total.bytes,
+        };
+        Rank { height, ..by_total }
+    }
+
+    /// For a topic, only the targets that have its replicas. The others are its outsiders.
+    fn ranking(&self, measure: Measure) -> BTreeSet<Rank> {
+        let rank = |broker| self.rank(measure, broker);
+        match measure.scope() {
+            Scope::ALL => self.model.targets().iter().copied().map(rank).cold_collect(),
+            topic => self.model.hosts(self.duty, topic).map(|(host, _)| rank(host)).cold_collect(),
         }
     }
 
-    fn sort_fullest_first(&self, measure: Measure, brokers: &mut [usize]) {
-        brokers.cold_sort_by_key(|&broker| {
-            Reverse((self.height(measure, broker), self.load(Scope::ALL, broker), broker))
-        });
+    /// The emptiest outsider after `last`. Outsiders can take a replica, but no leadership.
+    fn next_outsider(&self, measure: Measure, last: Option<Rank>) -> Option<Rank> {
+        let scope = measure.scope();
+        if self.duty == Duty::Leader || scope == Scope::ALL {
+            return None;
+        }
+
+        let start = last.map_or(Bound::Unbounded, Bound::Excluded);
+        let mut later = self.by_total.range((start, Bound::Unbounded)).copied();
+        later.find(|rank| self.load(scope, rank.broker).count == 0)
     }
 
-    /// Takes steps from the fullest broker to the emptiest, while any pair has one. Returns whether it took any.
+    /// Takes steps from the fullest broker to the emptiest, while any has one. Returns whether it took any.
+    ///
+    /// A broker that has found no step is not asked again before it has got something. The caller
+    /// repeats the search until nothing changes.
     fn level(&mut self, measure: Measure, tolerance: u64) -> bool {
-        let width = self.model.broker_count();
-        let mut is_exhausted = vec![false; width * width];
-        let mut brokers = self.model.targets().to_vec();
+        let mut ranking = self.ranking(measure);
+        let mut givers = ranking.clone();
+        let mut exhausted = BTreeSet::new();
         let mut has_changed = false;
 
-        'steps: loop {
-            self.sort_fullest_first(measure, &mut brokers);
+        while let Some(from) = givers.pop_last() {
+            let Some(to) = self.step_from(from, measure, tolerance, &ranking, &mut exhausted)
+            else {
+                continue;
+            };
+            has_changed = true;
 
-            for &from in &brokers {
-                // A broker that earlier steps have made the fullest must get back, however small its lead is.
-                let is_too_full = matches!(measure, Measure::Bytes)
-                    && self.height(measure, from) > *self.limits.bytes[self.duty as usize].end();
-                let tolerance = if is_too_full { 0 } else { tolerance };
-
-                for &to in brokers.iter().rev() {
-                    if self.height(measure, from) <= self.height(measure, to) + tolerance {
-                        break;
-                    }
-
-                    let has_stepped = match measure {
-                        _ if is_exhausted[from * width + to] => false,
-                        Measure::Count(scope) => self.give(scope, from, to),
-                        Measure::Bytes => self.effort < EFFORT_MAX && self.exchange(from, to),
-                    };
-                    if has_stepped {
-                        has_changed = true;
-                        continue 'steps;
-                    }
-                    is_exhausted[from * width + to] = true;
+            for outdated in [from, to] {
+                let current = self.rank(measure, outdated.broker);
+                for brokers in [&mut ranking, &mut givers] {
+                    brokers.remove(&outdated);
+                    brokers.insert(current);
                 }
             }
-            return has_changed;
+        }
+        has_changed
+    }
+
+    /// Takes one step to the emptiest broker that allows one, and returns the former rank of that broker.
+    /// `exhausted` has the pairs of a giver and a taker that were tried in vain.
+    fn step_from(
+        &mut self,
+        from: Rank,
+        measure: Measure,
+        tolerance: u64,
+        ranking: &BTreeSet<Rank>,
+        exhausted: &mut BTreeSet<(usize, usize)>,
+    ) -> Option<Rank> {
+        // A broker that earlier steps have made the fullest must get back, however small its lead is.
+        let is_too_full = matches!(measure, Measure::Bytes)
+            && from.height > *self.limits.bytes[self.duty as usize].end();
+        let tolerance = if is_too_full { 0 } else { tolerance };
+
+        if from.height <= tolerance || !self.model.has_unpinned(measure.scope(), from.broker) {
+            return None;
+        }
+
+        let has_outsiders = ranking.len() < self.model.targets().len();
+        let mut outsider = if has_outsiders { self.next_outsider(measure, None) } else { None };
+        let mut ranked = ranking.iter().copied();
+        loop {
+            let to = outsider.or_else(|| ranked.next())?;
+            if from.height <= to.height + tolerance {
+                return None;
+            }
+
+            let has_stepped = match measure {
+                _ if exhausted.contains(&(from.broker, to.broker)) => false,
+                Measure::Count(scope) => self.give(scope, from.broker, to.broker),
+                Measure::Bytes => self.effort < EFFORT_MAX && self.exchange(from.broker, to.broker),
+            };
+            if has_stepped {
+                return Some(to);
+            }
+
+            exhausted.insert((from.broker, to.broker));
+            outsider = outsider.and_then(|last| self.next_outsider(measure, Some(last)));
         }
     }
 
@@ -257,11 +347,21 @@ impl Search<'_, '_> {
 
     /// Where no direct step is left, finds a chain of brokers of which each hands one partition to the next.
     fn pass_along(&mut self, scope: Scope) -> bool {
-        let mut unreached = self.model.targets().to_vec();
-        self.sort_fullest_first(Measure::Count(scope), &mut unreached);
+        let measure = Measure::Count(scope);
+        let ranking = self.ranking(measure);
+        let can_give = |rank: &Rank| rank.height > 1 && self.model.has_unpinned(scope, rank.broker);
+        if !ranking.iter().any(can_give) {
+            return false;
+        }
+
+        let outsiders = successors(self.next_outsider(measure, None), |&last| {
+            self.next_outsider(measure, Some(last))
+        });
+        let mut unreached = Vec::from_iter(outsiders.chain(ranking).map(|rank| rank.broker));
+        unreached.reverse();
 
         // What a fuller broker has reached in vain is of no use to an emptier one.
-        while !unreached.is_empty() {
+        while unreached.first().is_some_and(|&source| self.load(scope, source).count > 1) {
             let source = unreached.remove(0);
             let mut queue = VecDeque::from([(source, Vec::new())]);
 
@@ -358,7 +458,7 @@ impl Search<'_, '_> {
             if !self.model.can_hand_over(self.duty, partition, from, to) {
                 break;
             }
-            self.model.hand_over(self.duty, partition, from, to);
+            self.hand_over(partition, from, to);
             made += 1;
         }
 
@@ -369,9 +469,19 @@ impl Search<'_, '_> {
         }
 
         for &Handover { partition, from, to } in step[..made].iter().rev() {
-            self.model.hand_over(self.duty, partition, to, from);
+            self.hand_over(partition, to, from);
         }
         false
+    }
+
+    fn hand_over(&mut self, partition: usize, from: usize, to: usize) {
+        for broker in [from, to] {
+            let was_ranked = self.by_total.remove(&self.rank_by_total(broker));
+            assert!(was_ranked, "only targets take part in a search");
+        }
+
+        self.model.hand_over(self.duty, partition, from, to);
+        self.by_total.extend([self.rank_by_total(from), self.rank_by_total(to)]);
     }
 
     fn is_within_limits(&self, handover: &Handover) -> bool {

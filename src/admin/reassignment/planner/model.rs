@@ -1,10 +1,14 @@
 //! The assignment while it is being planned, and the load that it gives each broker.
 //!
 //! Brokers and partitions are named by their positions in the planner's input.
+//!
+//! Most topics of a large cluster lie on few of its brokers. So nothing here has an entry for each
+//! pair of a topic and a broker.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Broker, Placement, Role};
+use crate::types::steps;
 
 /// What a broker does for a partition. Both are balanced by the same rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +31,8 @@ pub(super) struct Model<'a> {
     partitions: &'a [Placement],
     nodes: Vec<Node>,
     targets: Vec<usize>,
-    scope_count: usize,
+    /// By scope, and then by broker. A broker without a replica in the scope has no entry.
+    shares: Vec<BTreeMap<usize, Share>>,
     assignment: Vec<Vec<usize>>,
     is_pinned: Vec<bool>,
 }
@@ -37,16 +42,22 @@ struct Node {
     role: Role,
     /// The position of the first broker in its rack. A broker without a rack is a rack of its own.
     rack: usize,
-    /// By duty.
-    ledgers: [Ledger; 2],
+    /// The replicas of the partitions that are not pinned.
+    movable_replicas: BTreeSet<Movable>,
+    /// The leaderships of such partitions, each once for every follower.
+    movable_leaders: BTreeSet<Movable>,
 }
 
-#[derive(Clone)]
-struct Ledger {
-    /// By scope.
-    loads: Vec<Load>,
-    /// Each partition behind its topic.
-    partitions: BTreeSet<(Scope, usize)>,
+/// The load of one broker in one scope, by duty.
+type Share = [Load; 2];
+
+/// A duty that a broker may hand over. The order of the fields keeps those of one taker and topic together.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Movable {
+    /// The follower that could lead. `None` for a replica, which may go to many brokers.
+    taker: Option<usize>,
+    topic: Scope,
+    partition: usize,
 }
 
 impl Duty {
@@ -67,9 +78,6 @@ impl Scope {
 impl<'a> Model<'a> {
     pub fn new(partitions: &'a [Placement], brokers: &BTreeMap<i32, Broker>) -> Model<'a> {
         let topic_count = partitions.iter().map(|partition| partition.topic + 1).max().unwrap_or(0);
-        let scope_count = topic_count + 1;
-        let empty =
-            Ledger { loads: vec![Load::default(); scope_count], partitions: BTreeSet::new() };
 
         let mut nodes = Vec::new();
         for (&id, broker) in brokers {
@@ -79,7 +87,8 @@ impl<'a> Model<'a> {
                 id,
                 role: broker.role,
                 rack,
-                ledgers: [empty.clone(), empty.clone()],
+                movable_replicas: BTreeSet::new(),
+                movable_leaders: BTreeSet::new(),
             });
         }
 
@@ -87,7 +96,7 @@ impl<'a> Model<'a> {
             partitions,
             targets: (0..nodes.len()).filter(|&node| nodes[node].role == Role::Target).collect(),
             nodes,
-            scope_count,
+            shares: vec![BTreeMap::new(); topic_count + 1],
             assignment: vec![Vec::new(); partitions.len()],
             is_pinned: partitions.iter().map(|partition| !partition.may_change).collect(),
         };
@@ -109,13 +118,16 @@ impl<'a> Model<'a> {
         self.nodes[broker].role
     }
 
-    pub fn broker_count(&self) -> usize {
-        self.nodes.len()
+    /// The targets that have a replica in `scope`, with their loads.
+    pub fn hosts(&self, duty: Duty, scope: Scope) -> impl Iterator<Item = (usize, Load)> {
+        let shares = self.shares[scope.0].iter().inspect(|_| steps::count());
+        let of_targets = shares.filter(|&(&broker, _)| self.role(broker) == Role::Target);
+        of_targets.map(move |(&broker, share)| (broker, share[duty as usize]))
     }
 
     /// `Scope::ALL`, and then each topic.
     pub fn scopes(&self) -> impl DoubleEndedIterator<Item = Scope> + use<> {
-        (0..self.scope_count).map(Scope)
+        (0..self.shares.len()).map(Scope)
     }
 
     pub fn topic_of(&self, partition: usize) -> Scope {
@@ -139,7 +151,8 @@ impl<'a> Model<'a> {
     }
 
     pub fn load(&self, duty: Duty, scope: Scope, broker: usize) -> Load {
-        self.nodes[broker].ledgers[duty as usize].loads[scope.0]
+        steps::count();
+        self.shares[scope.0].get(&broker).map_or(Load::default(), |share| share[duty as usize])
     }
 
     /// The replicas that stay in the rack of `broker`, if the one on `without` is taken away.
@@ -162,15 +175,28 @@ impl<'a> Model<'a> {
         to: usize,
     ) -> impl Iterator<Item = usize> {
         let last = if scope == Scope::ALL { Scope(usize::MAX) } else { scope };
-        let held = &self.nodes[from].ledgers[duty as usize].partitions;
+        let (held, taker) = match duty {
+            Duty::Replica => (&self.nodes[from].movable_replicas, None),
+            Duty::Leader => (&self.nodes[from].movable_leaders, Some(to)),
+        };
 
-        held.range((scope, 0)..=(last, usize::MAX))
-            .map(|&(_, partition)| partition)
+        let first = Movable { taker, topic: scope, partition: 0 };
+        held.range(first..=Movable { taker, topic: last, partition: usize::MAX })
+            .map(|movable| movable.partition)
             .filter(move |&partition| self.can_hand_over(duty, partition, from, to))
+    }
+
+    /// Whether the broker has a replica in `scope` that may change.
+    pub fn has_unpinned(&self, scope: Scope, broker: usize) -> bool {
+        let first = Movable { taker: None, topic: scope, partition: 0 };
+        let next = self.nodes[broker].movable_replicas.range(first..).next();
+        next.is_some_and(|movable| scope == Scope::ALL || movable.topic == scope)
     }
 
     /// No replica goes to a rack that has more of its partition.
     pub fn can_hand_over(&self, duty: Duty, partition: usize, from: usize, to: usize) -> bool {
+        steps::count();
+
         let has_replica = self.replicas(partition).contains(&to);
         let crowd = |broker| self.in_rack_of(partition, broker, Some(from));
 
@@ -195,42 +221,70 @@ impl<'a> Model<'a> {
     }
 
     pub fn pin(&mut self, partition: usize) {
+        let replicas = self.assignment[partition].clone();
+        self.update_movable(partition, &replicas, &[]);
         self.is_pinned[partition] = true;
     }
 
     pub fn assign(&mut self, partition: usize, replicas: Vec<usize>) {
+        let before = std::mem::take(&mut self.assignment[partition]);
+        if !self.is_pinned[partition] {
+            self.update_movable(partition, &before, &replicas);
+        }
+
+        self.update_shares(Scope::ALL, partition, &before, &replicas);
+        self.update_shares(self.topic_of(partition), partition, &before, &replicas);
+        self.assignment[partition] = replicas;
+    }
+
+    fn update_movable(&mut self, partition: usize, before: &[usize], after: &[usize]) {
         let topic = self.topic_of(partition);
-        let bytes = self.bytes(partition);
+        let movable = |taker| Movable { taker, topic, partition };
 
-        for duty in Duty::BOTH {
-            let before = duty.holders(&self.assignment[partition]);
-            let after = duty.holders(&replicas);
+        for broker in without(before, after) {
+            self.nodes[broker].movable_replicas.remove(&movable(None));
+        }
+        for broker in without(after, before) {
+            self.nodes[broker].movable_replicas.insert(movable(None));
+        }
 
-            for &broker in before.iter().filter(|broker| !after.contains(broker)) {
-                self.nodes[broker].ledgers[duty as usize].remove(topic, partition, bytes);
-            }
-            for &broker in after.iter().filter(|broker| !before.contains(broker)) {
-                self.nodes[broker].ledgers[duty as usize].add(topic, partition, bytes);
+        if let Some((&leader, followers)) = before.split_first() {
+            for &follower in followers {
+                self.nodes[leader].movable_leaders.remove(&movable(Some(follower)));
             }
         }
-        self.assignment[partition] = replicas;
+        if let Some((&leader, followers)) = after.split_first() {
+            for &follower in followers {
+                self.nodes[leader].movable_leaders.insert(movable(Some(follower)));
+            }
+        }
+    }
+
+    fn update_shares(&mut self, scope: Scope, partition: usize, before: &[usize], after: &[usize]) {
+        let bytes = self.bytes(partition);
+        let shares = &mut self.shares[scope.0];
+
+        // The leader comes first, because a broker's entry goes with its last replica.
+        for duty in [Duty::Leader, Duty::Replica] {
+            for broker in without(duty.holders(before), duty.holders(after)) {
+                let share = shares.get_mut(&broker).expect("a broker with a replica has a share");
+                share[duty as usize].count -= 1;
+                share[duty as usize].bytes -= bytes;
+
+                if share[Duty::Replica as usize].count == 0 {
+                    shares.remove(&broker);
+                }
+            }
+
+            for broker in without(duty.holders(after), duty.holders(before)) {
+                let load = &mut shares.entry(broker).or_default()[duty as usize];
+                load.count += 1;
+                load.bytes += bytes;
+            }
+        }
     }
 }
 
-impl Ledger {
-    fn add(&mut self, topic: Scope, partition: usize, bytes: u64) {
-        self.partitions.insert((topic, partition));
-        for scope in [Scope::ALL, topic] {
-            self.loads[scope.0].count += 1;
-            self.loads[scope.0].bytes += bytes;
-        }
-    }
-
-    fn remove(&mut self, topic: Scope, partition: usize, bytes: u64) {
-        self.partitions.remove(&(topic, partition));
-        for scope in [Scope::ALL, topic] {
-            self.loads[scope.0].count -= 1;
-            self.loads[scope.0].bytes -= bytes;
-        }
-    }
+fn without(brokers: &[usize], others: &[usize]) -> impl Iterator<Item = usize> {
+    brokers.iter().copied().filter(|broker| !others.contains(broker))
 }

@@ -8,6 +8,7 @@ use proptest::proptest;
 use proptest::sample::subsequence;
 
 use super::{Aim, Broker, Placement, Role, plan};
+use crate::types::steps;
 
 /// How many replicas of each partition count for a load.
 const LEADERS: usize = 1;
@@ -217,4 +218,50 @@ fn a_broker_that_is_left_out_gets_nothing() {
 fn a_drain_spreads_the_leaders_that_it_moves() {
     let before = Cluster::of(4).with_topic(&[1 << 30; 12], 3, 4).with_role(0, Role::Drained);
     assert_eq!(before.after(Aim::Drain).counts(LEADERS, None), [0, 4, 4, 4]);
+}
+
+/// Each topic has four partitions on neighbouring brokers, so its replicas are uneven.
+fn many_small_topics(scale: i32) -> Cluster {
+    let brokers = 20 * scale;
+    let mut cluster = Cluster::of(brokers);
+
+    for topic in 0..10 * brokers {
+        let stride = 1 + topic / brokers % 3;
+        for partition in 0..4 {
+            let places = (partition..partition + 3).map(|place| (topic + place * stride) % brokers);
+            let replicas = places.collect();
+            let topic = topic as usize;
+            cluster.partitions.push(Placement { topic, replicas, bytes: 0, may_change: true });
+        }
+    }
+    cluster
+}
+
+#[test]
+fn ten_times_the_brokers_and_topics_do_not_take_a_hundred_times_the_steps() {
+    const LINEAR_FACTOR: u64 = 20;
+
+    type Variant = fn(Cluster) -> Cluster;
+    let of_first_topic: Variant = |mut cluster| {
+        cluster.partitions.iter_mut().skip(4).for_each(|partition| partition.may_change = false);
+        cluster
+    };
+    let with_new_broker: Variant = |mut cluster| {
+        cluster.brokers.insert(i32::MAX, Broker { rack: None, role: Role::Target });
+        cluster
+    };
+    let cases: [(&str, Aim, Variant); 5] = [
+        ("a drain", Aim::Drain, |cluster| cluster.with_role(0, Role::Drained)),
+        ("a balance", Aim::Balance, |cluster| cluster),
+        ("a balance of one topic", Aim::Balance, of_first_topic),
+        ("a balance with a new broker", Aim::Balance, with_new_broker),
+        ("a balance of the leaders", Aim::BalanceLeaders, with_new_broker),
+    ];
+
+    let costs = cases.map(|(name, aim, variant)| {
+        let clusters = [1, 10].map(|scale| variant(many_small_topics(scale)));
+        (name, clusters.map(|cluster| steps::measure(|| drop(cluster.after(aim)))))
+    });
+    let is_linear = |[once, tenfold]: [u64; 2]| once > 0 && tenfold <= LINEAR_FACTOR * once;
+    assert!(costs.iter().all(|&(_, cost)| is_linear(cost)), "{costs:?}");
 }
