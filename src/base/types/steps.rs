@@ -18,11 +18,16 @@ pub fn count() {
 
 /// The steps that `work` takes on this thread.
 pub fn measure(work: impl FnOnce()) -> u64 {
-    require_counting();
-
-    let before = STEPS.get();
+    let before = total();
     work();
-    STEPS.get() - before
+    total() - before
+}
+
+/// The steps of this thread so far, for work that is spread over several tasks.
+#[doc(hidden)]
+pub fn total() -> u64 {
+    require_counting();
+    STEPS.get()
 }
 
 /// A test that compares counts would pass on zeros.

@@ -5,6 +5,7 @@ use crate::client::fetch_session::request_without_session;
 use crate::protocol::wire::Records;
 
 mod meter;
+mod played;
 mod scene;
 mod table;
 

@@ -18,7 +18,7 @@ use crate::types::{IncarnationId, LeaderEpoch};
 
 impl Cluster {
     /// Sends the request to the controllers until the active one has answered it.
-    async fn ask_controller<R: Request>(
+    pub(super) async fn ask_controller<R: Request>(
         &self,
         request: &R,
         code: impl Fn(&R::Response) -> i16,

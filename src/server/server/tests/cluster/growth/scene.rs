@@ -7,14 +7,21 @@ use std::collections::BTreeMap;
 
 use super::super::transactions::Transactional;
 use super::meter::{Cost, Meter};
+use super::played::{FIRST_PLAYED, PlayedBroker};
 use super::*;
 use crate::client::connection::Connection;
 use crate::client::fetch_session::{FetchSession, request_without_session};
 use crate::client::group::Committer;
 use crate::client::share::{Acknowledge, ShareConsumer};
+use crate::protocol::messages::alter_partition_reassignments_request::{
+    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
+};
+use crate::protocol::messages::create_acls_request::{AclCreation, CreateAclsRequest};
 use crate::protocol::messages::create_topics_request::{
     CreatableReplicaAssignment, CreatableTopicConfig,
 };
+use crate::protocol::messages::describe_acls_request::DescribeAclsRequest;
+use crate::protocol::messages::describe_cluster_request::DescribeClusterRequest;
 use crate::protocol::messages::describe_log_dirs_request::{
     DescribableLogDirTopic, DescribeLogDirsRequest,
 };
@@ -24,8 +31,10 @@ use crate::protocol::messages::describe_producers_request::{
 use crate::protocol::messages::describe_topic_partitions_request::DescribeTopicPartitionsRequest;
 use crate::protocol::messages::elect_leaders_request::ElectLeadersRequest;
 use crate::protocol::messages::list_groups_request::ListGroupsRequest;
+use crate::protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
 use crate::protocol::messages::list_transactions_request::ListTransactionsRequest;
 use crate::protocol::messages::metadata_request::MetadataRequest;
+use crate::security::acl::{Operation, PatternType, Permission, ResourceType};
 use crate::types::Instant;
 
 const LEADER: Option<NodeId> = Some(NodeId(1));
@@ -41,7 +50,7 @@ const METADATA_DELAY: Duration = Duration::from_millis(100);
 const EVENT_TIME: Duration = Duration::from_secs(4);
 
 /// The intervals give each background task a time of its own, before any of them comes again.
-const OPTIONS: [(&str, &str); 19] = [
+const OPTIONS: [(&str, &str); 21] = [
     ("log.flush.offset.checkpoint.interval.ms", "14000"),
     ("replica.high.watermark.checkpoint.interval.ms", "14000"),
     ("log.retention.check.interval.ms", "16000"),
@@ -62,6 +71,8 @@ const OPTIONS: [(&str, &str); 19] = [
     ("broker.heartbeat.interval.ms", "500"),
     ("broker.session.timeout.ms", "3000"),
     ("auto.leader.rebalance.enable", "false"),
+    ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
+    ("super.users", "User:ANONYMOUS"),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +87,13 @@ pub enum Size {
     Producers,
     /// Of the partition that the requests use, and of the one that is compacted.
     Segments,
+    /// Registered ones that are fenced, so that no heartbeats of theirs fall into other rows.
+    Brokers,
+    /// Each for one of the topics that `Partitions` adds, whether that exists or not. The nodes keep
+    /// and list them, but check none: the clients share the nodes' user, which is a super user.
+    Acls,
+    /// Of all the topics that `Partitions` adds, to a broker that never catches up.
+    Moves,
 }
 
 /// The value is the second after the start in which the task first runs, by `OPTIONS`.
@@ -131,6 +149,10 @@ fn new_topic(name: &str, options: &[(&str, &str)]) -> CreatableTopic {
     }
 }
 
+fn idle_names(count: usize) -> impl Iterator<Item = String> {
+    (0..count).map(|number| format!("idle-{number}"))
+}
+
 async fn create(client: &mut Client<MemoryEnv>, topics: Vec<CreatableTopic>) {
     let request = CreateTopicsRequest { topics, timeout_ms: 5000, validate_only: false };
     let created = client.call(LEADER, &request).await.unwrap();
@@ -139,14 +161,19 @@ async fn create(client: &mut Client<MemoryEnv>, topics: Vec<CreatableTopic>) {
 
 /// The sizes.
 impl Scene {
-    pub async fn new(size: Size, scale: usize) -> Scene {
+    pub async fn new(sizes: &[Size], scale: usize) -> Scene {
         let mut scene = Scene::smallest().await;
-        match size {
-            Size::Partitions => scene.add_partitions(10 * scale).await,
-            Size::Groups => scene.add_groups(4 * scale).await,
-            Size::Connections => scene.add_connections(10 * scale).await,
-            Size::Producers => scene.add_producers(3 * scale).await,
-            Size::Segments => scene.add_segments(3 * scale).await,
+        for size in sizes {
+            match size {
+                Size::Partitions => scene.add_partitions(10 * scale).await,
+                Size::Groups => scene.add_groups(4 * scale).await,
+                Size::Connections => scene.add_connections(10 * scale).await,
+                Size::Producers => scene.add_producers(3 * scale).await,
+                Size::Segments => scene.add_segments(3 * scale).await,
+                Size::Brokers => scene.add_brokers(10 * scale).await,
+                Size::Acls => scene.add_acls(10 * scale).await,
+                Size::Moves => scene.add_moves().await,
+            }
         }
 
         // The partitions that the sizes have used are packed by then.
@@ -196,7 +223,7 @@ impl Scene {
     }
 
     async fn add_partitions(&mut self, count: usize) {
-        let names: Vec<String> = (0..count).map(|number| format!("idle-{number}")).collect();
+        let names = Vec::from_iter(idle_names(count));
         create(&mut self.client, names.iter().map(|name| new_topic(name, &[])).collect()).await;
         for name in &names {
             self.append(name).await;
@@ -241,6 +268,54 @@ impl Scene {
             self.searched_ms = self.timestamp_ms();
             self.append("table").await;
         }
+    }
+
+    async fn add_brokers(&mut self, count: usize) {
+        for id in (FIRST_PLAYED + 1..).take(count) {
+            PlayedBroker::register(&self.cluster, id, 0).await;
+        }
+    }
+
+    async fn add_acls(&mut self, count: usize) {
+        let creations = idle_names(count).map(|name| AclCreation {
+            resource_type: ResourceType::Topic.code(),
+            resource_name: Text::new(&name),
+            resource_pattern_type: PatternType::Literal.code(),
+            principal: "User:*".into(),
+            host: "*".into(),
+            operation: Operation::All.code(),
+            permission_type: Permission::Allow.code(),
+        });
+
+        let request = CreateAclsRequest { creations: creations.collect() };
+        let created = self.client.call(LEADER, &request).await.unwrap();
+        assert!(created.results.iter().all(|acl| acl.error_code == 0), "{created:?}");
+    }
+
+    async fn add_moves(&mut self) {
+        PlayedBroker::register(&self.cluster, FIRST_PLAYED, 0).await;
+        self.reassign(idle_names(self.idle_topics), &[1, 2, 3, FIRST_PLAYED]).await;
+        assert_eq!(self.count_moves().await, self.idle_topics);
+    }
+
+    async fn reassign(&self, names: impl Iterator<Item = String>, replicas: &[i32]) {
+        let partition =
+            ReassignablePartition { partition_index: 0, replicas: Some(replicas.to_vec()) };
+        let topics = names.map(|name| ReassignableTopic {
+            name: Text::new(&name),
+            partitions: vec![partition.clone()],
+        });
+
+        let request =
+            AlterPartitionReassignmentsRequest { topics: topics.collect(), ..Default::default() };
+        let altered = self.cluster.client().call(None, &request).await.unwrap();
+        let mut results = altered.responses.iter().flat_map(|topic| &topic.partitions);
+        assert!(results.all(|partition| partition.error_code == 0), "{altered:?}");
+    }
+
+    async fn count_moves(&mut self) -> usize {
+        let request = ListPartitionReassignmentsRequest::default();
+        self.client.call(LEADER, &request).await.unwrap().topics.len()
     }
 
     /// The record is ten minutes younger than the last one, so in `busy` and `table` it begins a
@@ -389,6 +464,28 @@ impl Scene {
         assert!(!listed.unwrap().transaction_states.is_empty());
     }
 
+    pub async fn list_brokers(&mut self) {
+        let request = DescribeClusterRequest { include_fenced_brokers: true, ..Default::default() };
+        assert!(self.client.call(LEADER, &request).await.unwrap().brokers.len() >= 3);
+    }
+
+    pub async fn list_acls(&mut self) {
+        let request = DescribeAclsRequest {
+            resource_type_filter: ResourceType::Topic.code(),
+            resource_name_filter: None,
+            pattern_type_filter: PatternType::Literal.code(),
+            principal_filter: None,
+            host_filter: None,
+            operation: Operation::Any.code(),
+            permission_type: Permission::Any.code(),
+        };
+        assert_eq!(self.client.call(LEADER, &request).await.unwrap().error_code, 0);
+    }
+
+    pub async fn list_moves(&mut self) {
+        self.count_moves().await;
+    }
+
     pub async fn describe_producers(&mut self) {
         let topics = vec![TopicRequest { name: "busy".into(), partition_indexes: vec![0] }];
         let described = self.client.call(LEADER, &DescribeProducersRequest { topics }).await;
@@ -451,5 +548,34 @@ impl Scene {
     pub async fn start(&mut self) {
         self.cluster.start_node(1, self.first_disk.clone());
         tokio::join!(self.cluster.wait_until_ready(), sleep(EVENT_TIME));
+    }
+
+    /// Node 1 runs on, without a controller and without its followers.
+    pub async fn lose_quorum(&mut self) {
+        let disks = [2, 3].map(|id| (id, self.cluster.kill(id)));
+        sleep(EVENT_TIME).await;
+
+        disks.into_iter().for_each(|(id, disk)| self.cluster.start_node(id, disk));
+        tokio::join!(self.cluster.wait_until_ready(), sleep(EVENT_TIME));
+    }
+
+    pub async fn restart_in_turn(&mut self) {
+        for id in 1..=3 {
+            let disk = self.cluster.stop(id).await;
+            self.cluster.start_node(id, disk);
+            tokio::join!(self.cluster.wait_until_ready(), sleep(EVENT_TIME));
+        }
+    }
+
+    /// Node 3 gives up its replicas of `busy` and of the idle topics, and then copies them again.
+    pub async fn move_away_and_back(&mut self) {
+        for replicas in [&[1, 2][..], &[1, 2, 3]] {
+            let names = idle_names(self.idle_topics).chain(["busy".to_owned()]);
+            self.reassign(names, replicas).await;
+            sleep(EVENT_TIME).await;
+        }
+
+        let request = ListPartitionReassignmentsRequest::default();
+        assert_eq!(self.cluster.client().call(None, &request).await.unwrap().topics, []);
     }
 }

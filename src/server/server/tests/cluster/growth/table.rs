@@ -1,14 +1,17 @@
-//! The table of growth: what each request, background task, stop, start and failover costs three
-//! nodes, against each size of their cluster. `log/tests/growth` has the sizes of a single log.
+//! The table of growth: what each request, background task and event costs three nodes, against
+//! each size of their cluster. `log/tests/growth` has the sizes of a single log.
 //!
 //! A cluster is measured without a size, with it, and with ten times as much of it. The first
-//! figure is the fixed cost, which would otherwise hide a growth that is faster than linear.
+//! figure is the fixed cost, which would otherwise hide a growth that is faster than linear. One
+//! cluster has several sizes at once, so that a product of two takes a hundred times the work.
 
 use std::pin::Pin;
 use std::sync::LazyLock;
 
-use super::meter::{Cost, DISK_CALLS_AT, MEASURES};
-use super::scene::Size::{Connections, Groups, Partitions, Producers, Segments};
+use super::meter::{Cost, DISK_CALLS_AT, MEASURES, STEPS_AT};
+use super::scene::Size::{
+    Acls, Brokers, Connections, Groups, Moves, Partitions, Producers, Segments,
+};
 use super::scene::{Scene, Size, Task};
 use super::*;
 
@@ -21,8 +24,9 @@ const REQUEST_PAUSE: Duration = Duration::from_millis(17);
 /// A vector that doubles its capacity may take twice as much for each element.
 const LINEAR_FACTOR: u64 = 2;
 
-const REQUEST_SLACK: Cost = [2, 512, 5, 512, 2];
-const PERIOD_SLACK: Cost = [20, 4096, 300, 32 << 10, 10];
+/// The steps allow for lookups by name, which take more comparisons in larger maps.
+const REQUEST_SLACK: Cost = [2, 512, 5, 512, 2, 50];
+const PERIOD_SLACK: Cost = [20, 4096, 300, 32 << 10, 10, 100];
 
 type Operation = for<'a> fn(&'a mut Scene) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
 
@@ -49,7 +53,7 @@ macro_rules! event {
     };
 }
 
-const STORED: &[Size] = &[Partitions, Groups, Producers, Segments];
+const STORED: &[Size] = &[Partitions, Groups, Producers, Segments, Brokers, Acls, Moves];
 
 /// The rows happen in this order.
 #[rustfmt::skip]
@@ -73,6 +77,9 @@ const TABLE: &[Row] = &[
     ("the sizes of all partitions", request!(describe_all_logs), &[Partitions]),
     ("the list of groups", request!(list_groups), &[Groups]),
     ("the list of transactions", request!(list_transactions), &[Producers]),
+    ("the list of brokers", request!(list_brokers), &[Brokers]),
+    ("the list of ACLs", request!(list_acls), &[Acls]),
+    ("the list of moves", request!(list_moves), &[Partitions, Moves]),
     ("the producers of a partition", request!(describe_producers), &[Producers]),
     ("a scrape", request!(scrape), &[Partitions, Groups]),
     (NOT_CONSTANT, request!(list_topics), &[]),
@@ -90,18 +97,29 @@ const TABLE: &[Row] = &[
     ("a start", event!(start), STORED),
     ("a failover", event!(kill), STORED),
     ("a start after a crash", event!(start), STORED),
+    ("an outage", event!(lose_quorum), STORED),
+    ("a rolling restart", event!(restart_in_turn), STORED),
+    ("a reassignment of all idle partitions", event!(move_away_and_back), STORED),
+];
+
+/// The rows that also take one pass over a size, which shows only in their steps. A new session adds
+/// up the others, whose number is bounded. Every five seconds a broker adds up its topics' traffic.
+const SINGLE_PASSES: &[(&str, Size)] = &[
+    ("a new fetch session", Connections),
+    ("the expiry of groups and transactions", Partitions),
+    ("rest", Partitions),
 ];
 
 /// These two rows claim too little, and show that the table can fail.
 const NOT_CONSTANT: &str = "linear work that claims to be constant";
 const NOT_LINEAR: &str = "quadratic work that claims to be linear";
 
-static FIXED_COSTS: LazyLock<Vec<Cost>> = LazyLock::new(|| measure_table(Partitions, 0));
+static FIXED_COSTS: LazyLock<Vec<Cost>> = LazyLock::new(|| measure_table(&[], 0));
 
-fn measure_table(size: Size, scale: usize) -> Vec<Cost> {
+fn measure_table(sizes: &[Size], scale: usize) -> Vec<Cost> {
     let mut costs = vec![[u64::MAX; MEASURES.len()]; TABLE.len()];
     run(async {
-        let mut scene = Scene::new(size, scale).await;
+        let mut scene = Scene::new(sizes, scale).await;
         for pass in 1..=PASSES {
             for (&(_, work, _), least) in TABLE.iter().zip(&mut costs) {
                 if matches!(work, Work::Request(_)) || pass == PASSES {
@@ -141,8 +159,8 @@ async fn measure(scene: &mut Scene, work: Work) -> Cost {
 }
 
 /// The names of the rows that grow too fast, each with its figures.
-fn failures(size: Size) -> Vec<(&'static str, String)> {
-    let costs = [measure_table(size, 1), measure_table(size, 10)];
+fn failures(grown: &[Size]) -> Vec<(&'static str, String)> {
+    let costs = [measure_table(grown, 1), measure_table(grown, 10)];
 
     let mut failures = Vec::new();
     for (row, &(name, work, sizes)) in TABLE.iter().enumerate() {
@@ -159,7 +177,10 @@ fn failures(size: Size) -> Vec<(&'static str, String)> {
                 Work::Background(_) => PERIOD_SLACK[at] + fixed / 4,
                 Work::Event(_) => PERIOD_SLACK[at] + fixed / 2,
             };
-            let growth = match sizes.contains(&size) {
+            let may_grow_with = |size: &Size| {
+                sizes.contains(size) || (at == STEPS_AT && SINGLE_PASSES.contains(&(name, *size)))
+            };
+            let growth = match grown.iter().any(may_grow_with) {
                 true => 9 * LINEAR_FACTOR * once.saturating_sub(fixed) + slack,
                 false => 0,
             };
@@ -172,16 +193,40 @@ fn failures(size: Size) -> Vec<(&'static str, String)> {
 }
 
 fn assert_no_failure(size: Size) {
-    assert_eq!(failures(size), [], "by {size:?}");
+    assert_eq!(failures(&[size]), [], "by {size:?}");
 }
 
-#[test]
-fn only_the_rows_that_claim_too_little_outgrow_their_job_with_the_partitions() {
-    let failures = failures(Partitions);
+fn assert_only_false_claims_fail(grown: &[Size]) {
+    let failures = failures(grown);
 
     let mut names: Vec<&str> = failures.iter().map(|(name, _)| *name).collect();
     names.dedup();
     assert_eq!(names, [NOT_CONSTANT, NOT_LINEAR], "{failures:#?}");
+}
+
+#[test]
+fn only_the_rows_that_claim_too_little_outgrow_their_job_with_the_partitions() {
+    assert_only_false_claims_fail(&[Partitions]);
+}
+
+#[test]
+fn only_the_rows_that_claim_too_little_outgrow_their_job_with_the_moves() {
+    assert_only_false_claims_fail(&[Partitions, Moves]);
+}
+
+#[test]
+fn only_the_rows_that_claim_too_little_outgrow_their_job_with_several_sizes_at_once() {
+    assert_only_false_claims_fail(&[Partitions, Groups, Brokers, Acls, Moves]);
+}
+
+#[test]
+fn no_work_outgrows_its_job_with_the_brokers() {
+    assert_no_failure(Brokers);
+}
+
+#[test]
+fn no_work_outgrows_its_job_with_the_acls() {
+    assert_no_failure(Acls);
 }
 
 #[test]
