@@ -4,6 +4,7 @@ use super::*;
 use crate::client::fetch_session::request_without_session;
 use crate::protocol::wire::Records;
 
+mod memory;
 mod meter;
 mod played;
 mod scene;
