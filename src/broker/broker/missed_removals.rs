@@ -88,7 +88,14 @@ impl Search {
         let quorum = broker.quorum();
         while self.next < end {
             let at = self.next;
-            let batches = quorum.read_some(at, end).await.map_err(|error| error.to_string())?;
+            let batches = match quorum.read_some(at, end).await {
+                Ok(batches) => batches,
+                Err(_) if quorum.log_start() > at => {
+                    self.on_overtaken(quorum.log_start());
+                    continue;
+                }
+                Err(error) => return Err(error.to_string()),
+            };
             self.next =
                 batches.last().ok_or_else(|| format!("it lacks offset {at}"))?.next_offset();
 
@@ -98,6 +105,18 @@ impl Search {
             broker.env().yield_now().await;
         }
         Ok(())
+    }
+
+    /// Retention has deleted the metadata log up to `start`, and the rest may still tell of removals.
+    /// The deleted part may have had an unclean election, so the moves before it no longer count.
+    fn on_overtaken(&mut self, start: Offset) {
+        assert!(start > self.next, "a search only goes forward");
+        self.next = start;
+
+        for outcome in self.outcomes.values_mut().filter(|outcome| **outcome == Outcome::MovedAway)
+        {
+            *outcome = Outcome::Unknown;
+        }
     }
 
     fn on_record(&mut self, record: &MetadataRecord) {
@@ -133,5 +152,22 @@ impl Search {
             }
             _ => false,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::TopicId;
+
+    #[test]
+    fn a_search_that_retention_overtakes_forgets_only_the_moves() {
+        let known = [Outcome::MovedAway, Outcome::ElectedUncleanly, Outcome::TopicDeleted];
+        let outcomes = (0..).zip(known).map(|(index, outcome)| ((TopicId::ZERO, index), outcome));
+        let mut search = Search { node: NodeId(1), next: Offset(48), outcomes: outcomes.collect() };
+
+        search.on_overtaken(Offset(51));
+        assert_eq!(search.next, Offset(51));
+        assert!(search.outcomes.into_values().eq([Outcome::Unknown, known[1], known[2]]));
     }
 }
