@@ -47,6 +47,18 @@ def test_a_trim_of_all_records_frees_the_open_segment(node):
     assert ottla(node, "consume", "orders", "-e", "-f", "%o %s\n").stdout == "1 new\n"
 
 
+def test_a_record_after_a_trim_does_not_keep_the_space(keep, tmp_path):
+    cluster = keep(Cluster(tmp_path, ["ottla"] * 2)).start()
+    ottla(cluster, "topic", "create", "orders", "-p", 1, "-r", 2)
+    ottla(cluster, "produce", "orders", stdin="old\n")
+    cluster.wait_until_in_sync("orders")
+    ottla(cluster, "topic", "trim", "orders", "--before", "end", "--yes")
+
+    ottla(cluster, "produce", "orders", stdin="new\n")
+    for node in cluster.nodes.values():
+        wait_until((node.data / "orders-0" / f"{1:020}.log").exists, 20)
+
+
 class TwoRacks(Cluster):
     """Nodes 1 and 2 share a rack."""
 

@@ -433,6 +433,7 @@ def test_a_full_disk_gets_room(keep, tmp_path, size, verb):
 
     trouble = reported(cluster, "disk_full")
     assert "large" in trouble.run("topic sizes").stdout
+    assert "large" in trouble.run("client list", topic="large").stdout
     trouble.run(verb, "--yes", topic="large", duration="1s")
     # The next regular check of the retention and the delay of deleted files would take longer.
     wait_until(lambda: all(disk["state"] != "full" for disk in rows(cluster, "cluster", "disks", code=None)), 50)

@@ -175,8 +175,9 @@ impl Kind {
             }
             Kind::DiskOffline => "Repair or replace the disk, and restart the broker.",
             Kind::DiskFull => {
-                "Enlarge the disk, or delete records. `ottla topic sizes` shows what takes the space. \
-                 `ottla config set --topic TOPIC retention.ms=DURATION` frees each segment whose \
+                "Enlarge the disk, or delete records. `ottla topic sizes` shows what takes the space, \
+                 and `ottla client list --topic TOPIC` who writes it. Stop those producers first, \
+                 because a segment stays for its newest record. Then `ottla config set --topic TOPIC retention.ms=DURATION` frees each segment whose \
                  records are all older than that, and `ottla topic trim TOPIC --before end` frees \
                  all. A compacted topic needs `ottla topic delete TOPIC`."
             }

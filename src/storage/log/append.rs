@@ -209,7 +209,14 @@ impl<E: Env> Log<E> {
 
     fn should_roll(&self, batch: &BatchHeader, pending_bytes: u32, now_ms: i64) -> bool {
         let durable_end = self.offsets.durable_end();
-        self.segments.should_roll(batch, pending_bytes, now_ms, &self.config, durable_end)
+
+        // A segment whose records are all trimmed goes at the next check of the retention. A single
+        // new record in it would keep all its space.
+        let active = self.segments.active();
+        let is_trimmed =
+            self.start() >= self.end() && active.size() > 0 && durable_end > active.base();
+        (is_trimmed && pending_bytes == 0)
+            || self.segments.should_roll(batch, pending_bytes, now_ms, &self.config, durable_end)
     }
 
     /// Writes batches, of which only the first may be a marker. If it aborts a transaction, the transaction
