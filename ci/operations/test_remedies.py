@@ -322,7 +322,8 @@ def test_a_dead_broker_leaves_although_it_had_the_only_copy_of_a_partition(one_c
     create(cluster, "clicks", [2], [2], [1])
     lose(cluster, 2)
 
-    assert "clicks-0" in reported(cluster, "broker_down").run("cluster decommission", "--yes", node=2, code=7).stderr
+    assert "decommission" not in reported(cluster, "broker_down").remedy
+    assert "clicks-0" in ottla(cluster, "cluster", "decommission", 2, "--yes", code=7).stderr
     wait_until(lambda: replicas_of(cluster, "orders") == [[1, 3]])
     assert replicas_of(cluster, "clicks") == [[2], [2], [1]]
 
@@ -432,6 +433,7 @@ def test_a_full_disk_gets_room(keep, tmp_path, size, verb):
     ottla(cluster, "produce", "large", "--timeout", "5s", stdin=records, code=None)
 
     trouble = reported(cluster, "disk_full")
+    assert "drain" not in ottla(cluster, "cluster", "health", code=10).stdout
     assert "large" in trouble.run("topic sizes").stdout
     assert "large" in trouble.run("client list", topic="large").stdout
     trouble.run(verb, "--yes", topic="large", duration="1s")

@@ -124,12 +124,15 @@ impl Health {
         }
 
         health.troubles.cold_sort_by_key(|trouble| trouble.kind);
-        health.complete_remedies();
+        health.complete_remedies(health.means());
         Ok(health)
     }
 
-    fn complete_remedies(&mut self) {
-        let means = Means::of(&self.survey, &self.partitions, &self.troubles);
+    fn means(&self) -> Means {
+        Means::of(&self.survey, &self.partitions, &self.troubles)
+    }
+
+    fn complete_remedies(&mut self, means: Means) {
         self.troubles.iter_mut().for_each(|trouble| means.complete(trouble));
     }
 

@@ -13,10 +13,10 @@ use crate::types::DirectoryId;
 /// What a cluster can do without a new node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Means {
-    /// A replica is on a broker that is not up.
-    has_down_broker: bool,
-    /// The brokers that are up can take all replicas of those that are not.
+    /// Some brokers are down, and those that are up can take all their replicas.
     replaces_down_brokers: bool,
+    /// A partition has no leader that its replicas could be copied from.
+    has_offline_partitions: bool,
     /// The healthy brokers can take all replicas of those with a slow disk.
     replaces_slow_brokers: bool,
     /// The most replicas that a partition can get.
@@ -41,10 +41,13 @@ impl Means {
         }
 
         let voters = survey.voters();
-        let mut hosts = partitions.iter().flat_map(|each| &each.replicas);
+        let hosts = partitions.iter().flat_map(|each| each.replicas.iter().copied());
+        let mut known = hosts.chain(survey.brokers.iter().map(|broker| broker.id));
+        let has_down_broker = known.any(|broker| !up.contains(&broker));
+
         Means {
-            has_down_broker: hosts.any(|host| !up.contains(host)),
-            replaces_down_brokers: can_host(&up, partitions),
+            replaces_down_brokers: has_down_broker && can_host(&up, partitions),
+            has_offline_partitions: troubles.iter().any(|trouble| trouble.kind == Kind::Offline),
             replaces_slow_brokers: can_host(&healthy, partitions),
             replicas_max: up.len(),
             replicas_min: partitions.iter().map(|each| each.replicas.len()).min().unwrap_or(0),
@@ -53,6 +56,11 @@ impl Means {
                 .any(|voter| voter.replica_directory_id != DirectoryId::ZERO),
             has_one_voter: voters.len() == 1,
         }
+    }
+
+    /// For the verdict on a stop, which is no reason to give a broker up.
+    pub fn of_stop(self) -> Means {
+        Means { replaces_down_brokers: false, ..self }
     }
 
     /// Gives `trouble` the remedy for this cluster.
@@ -84,12 +92,12 @@ impl Means {
     fn further_step(self, kind: Kind) -> Option<&'static str> {
         let adds_replicas = self.replicas_min < self.replicas_max;
         Some(match kind {
-            Kind::BrokerDown if self.replaces_down_brokers => {
+            Kind::BrokerDown if self.replaces_down_brokers && !self.has_offline_partitions => {
                 "To go on without it, run `ottla cluster decommission NODE`."
             }
-            Kind::Offline if self.replaces_down_brokers && self.has_down_broker => {
-                "To go on without it, run `ottla cluster unregister NODE` and `ottla cluster drain \
-                 NODE --no-wait` instead."
+            Kind::Offline if self.replaces_down_brokers => {
+                "To go on without a successor, run `ottla cluster unregister NODE` and `ottla \
+                 cluster drain NODE --no-wait` before that election."
             }
             Kind::UnderReplicated if self.replaces_down_brokers => {
                 "If their broker will not return, run `ottla cluster drain NODE`."
@@ -124,7 +132,6 @@ mod tests {
     fn a_cluster_without_a_spare_broker_is_advised_to_move_nothing() {
         let full = Means { replicas_min: 3, replicas_max: 3, ..Means::default() };
         let roomy = Means {
-            has_down_broker: true,
             replaces_down_brokers: true,
             replaces_slow_brokers: true,
             has_dynamic_voters: true,
@@ -144,5 +151,9 @@ mod tests {
             assert!(!remedy(kind, full).contains(command), "{kind:?}");
             assert!(remedy(kind, roomy).contains(command), "{kind:?}");
         }
+
+        let without_leader = Means { has_offline_partitions: true, ..roomy };
+        assert!(!remedy(Kind::BrokerDown, without_leader).contains("decommission"));
+        assert!(!remedy(Kind::Offline, roomy.of_stop()).contains("unregister"));
     }
 }

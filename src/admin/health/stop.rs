@@ -42,7 +42,7 @@ impl Stop {
         if !self.racks.is_empty() {
             health.warnings.extend(stop.of_unplaced_voters(&health.survey));
         }
-        health.complete_remedies();
+        health.complete_remedies(health.means().of_stop());
         Ok(health)
     }
 
