@@ -212,7 +212,8 @@ def test_brokers_behind_one_address_get_their_own(new_cluster):
 
     for number in cluster.nodes:
         advertise(number, outside[1])
-    passes(cluster.start())
+    create(cluster.start(), "orders", [2, 3])
+    passes(cluster)
     shared = SimpleNamespace(address=f"127.0.0.1:{outside[1]}")
     assert f"several brokers advertise {shared.address}" in ottla(cluster, "cluster", "health").stdout
 
@@ -220,6 +221,7 @@ def test_brokers_behind_one_address_get_their_own(new_cluster):
     assert ottla(shared, "cluster", "disks", "--timeout", "2s", code=None).stdout.count(str(cluster.nodes[1].data)) == 1
     trouble = reported(shared, "address_shared")
     assert trouble.detail == f"brokers 1,2,3 all advertise {shared.address}"
+    assert len(ottla_json(shared, "cluster", "health", code=10)["problems"]) == 1
 
     trouble.says("an address of its own in advertised.listeners, and restart")
     for number in (2, 3):

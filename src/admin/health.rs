@@ -105,8 +105,9 @@ impl Health {
             true => Adding::list(admin, &health.partitions).await,
             false => Adding::default(),
         };
-        health.check_nodes();
-        health.check_partitions(&adding);
+        let unknown = health.check_addresses();
+        health.check_nodes(&unknown);
+        health.check_partitions(&adding, &unknown);
 
         if health.survey.is_backup_behind {
             let detail =
@@ -155,7 +156,9 @@ impl Health {
         })
     }
 
-    fn check_nodes(&mut self) {
+    /// Returns the brokers that share their address. They may well run, so no remedy may take them
+    /// for lost.
+    fn check_addresses(&mut self) -> BTreeSet<i32> {
         let survey = &self.survey;
         let mut by_address = BTreeMap::<&str, Vec<i32>>::new();
         for broker in survey.brokers.iter().filter(|broker| !broker.is_fenced) {
@@ -168,11 +171,13 @@ impl Health {
             let trouble = Trouble::new(Kind::AddressShared, detail);
             self.troubles.push(Trouble { count: brokers.len(), ..trouble });
         }
+        by_address.into_values().flatten().cold_collect()
+    }
 
-        // A broker behind a shared address may well run, so it is not called down.
-        let is_shared = |id: &i32| by_address.values().any(|brokers| brokers.contains(id));
+    fn check_nodes(&mut self, unknown: &BTreeSet<i32>) {
+        let survey = &self.survey;
         let ids = survey.brokers.iter().map(|broker| broker.id);
-        for id in ids.filter(|id| !survey.is_up(*id) && !is_shared(id)) {
+        for id in ids.filter(|id| !survey.is_up(*id) && !unknown.contains(id)) {
             let detail = match survey.unreachable.get(&id) {
                 Some(why) => format!("broker {id} is unreachable: {why}"),
                 None => format!("broker {id} is fenced"),
@@ -181,7 +186,7 @@ impl Health {
         }
 
         for id in survey.voters().iter().map(|voter| voter.replica_id) {
-            if !survey.live_voters.contains(&id) {
+            if !survey.live_voters.contains(&id) && !unknown.contains(&id) {
                 let detail = format!("voter {id} does not fetch from the leader of the quorum");
                 self.troubles.push(Trouble::new(Kind::VoterDown, detail).on(id));
             }
@@ -189,8 +194,10 @@ impl Health {
     }
 
     /// A broker that is down may still lead and be in the ISR, until it is fenced.
-    fn check_partitions(&mut self, adding: &Adding) {
-        let up: BTreeSet<i32> = self.survey.up().cold_collect();
+    fn check_partitions(&mut self, adding: &Adding, unknown: &BTreeSet<i32>) {
+        let mut up = unknown.clone();
+        up.extend(self.survey.up());
+
         let mut offline = Vec::new();
         let mut lacking = Vec::new();
         for partition in &self.partitions {
