@@ -17,6 +17,7 @@ import shares
 import wire
 from clusters import Cluster, wait_until
 from commands import BINARY, http_url, metric, ottla, ottla_json, rows
+from confluent_kafka import Producer
 from metrics_page import TlsNode
 
 
@@ -100,6 +101,21 @@ def test_a_plus_skips_and_a_time_without_its_sign_is_refused(node):
     assert ottla(node, "consume", "orders", "-o", "+5", "--until", "+2").stdout.split() == ["15", "16"]
     assert "group seek" in ottla(node, "consume", "orders", "-g", "billing", "-o", "+5", code=2).stderr
     assert ottla_json(node, "topic", "trim", "orders", "--before", "+5", "--yes")["to"] == 15
+
+
+def test_a_plus_skips_records_and_not_markers(node):
+    producer = Producer({"bootstrap.servers": node.start().address, "transactional.id": "shop"})
+    producer.init_transactions(60)
+    for value in ("good", "bad", "next"):
+        producer.begin_transaction()
+        producer.produce("orders", value)
+        producer.commit_transaction(60)
+    wait_until(lambda: ottla(node, "consume", "orders", "-e").stdout.split() == ["good", "bad", "next"])
+
+    assert ottla(node, "consume", "orders", "--until", "+2").stdout.split() == ["good", "bad"]
+    ottla(node, "group", "seek", "billing", "--topic", "orders", "--to", 1)
+    ottla(node, "group", "seek", "billing", "--to", "+1")
+    assert ottla(node, "consume", "orders", "-g", "billing", "-e").stdout.split() == ["next"]
 
 
 def test_a_reset_and_the_lag_name_the_partitions_that_they_leave_out(node):

@@ -25,19 +25,20 @@ pub type ByLeader = BTreeMap<i32, Vec<PartitionId>>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
     Position(Position),
-    /// So many offsets further. The command says from where.
+    /// So many records further. The command says from where.
     Skip(u64),
 }
 
 impl Target {
-    /// The error for an offset beyond `end_max` that is a time of these years, in milliseconds or
-    /// in seconds. Other tools take timestamps in that form, and here it would mean the end.
+    /// The error for an offset beyond `end_max` that is a time of these years, in any unit from
+    /// seconds to nanoseconds. Other tools take timestamps in that form, and here it would mean the end.
     pub fn mistaken_time(self, end_max: i64, now_ms: i64) -> Option<String> {
         const YEAR_MS: i64 = 365 * 24 * 3_600_000;
 
         let Target::Position(Position::At(offset)) = self else { return None };
         let these_years = now_ms - 20 * YEAR_MS..now_ms + YEAR_MS;
-        let readings = [offset.0, offset.0.saturating_mul(1000)];
+        let readings =
+            [offset.0.saturating_mul(1000), offset.0, offset.0 / 1000, offset.0 / 1_000_000];
         let time_ms = readings.into_iter().find(|time_ms| these_years.contains(time_ms))?;
 
         (offset.0 > end_max).then(|| {
@@ -253,6 +254,7 @@ mod tests {
 
         assert!(advice(NOW_MS - 5, 100).unwrap().contains("@1799999999995"));
         assert!(advice(1_799_999_999, 100).unwrap().contains("@1799999999000"));
+        assert!(advice(NOW_MS * 1_000_000, 100).unwrap().contains("@1800000000000 "));
         assert_eq!(advice(1_799_999_999, 1_799_999_999), None, "the log has that offset");
         for far_end in [101, 999_999_999, i64::from(i32::MAX), 9_999_999_999, i64::MAX] {
             assert_eq!(advice(far_end, 100), None, "{far_end}");

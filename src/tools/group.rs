@@ -9,15 +9,18 @@ use ottla_admin::groups::reset::{self, NewOffset};
 use ottla_admin::groups::{self, Kind, Listed};
 use ottla_admin::offsets::Target;
 use ottla_admin::words::examples;
+use ottla_base::types::Offset;
 use ottla_base::types::cold::ColdCollect;
-use ottla_client::client::offsets::Position;
+use ottla_client::client::Client;
+use ottla_client::client::offsets::{Isolation, PartitionOffsets, Position};
 use ottla_config::config::unit::duration;
+use ottla_os::TokioEnv;
 
 use super::failure::Failure;
 use super::output;
 use super::partitions::{self, Selection, selection};
 use super::position::{self, target};
-use super::refusal::{NOT_FOUND, OrFail, Tally};
+use super::refusal::{NOT_FOUND, OrFail, Tally, failed};
 use super::session::{Caution, Flags, Session};
 
 mod delete_offsets;
@@ -179,7 +182,16 @@ impl Seek {
             ids = Some(selected.iter().map(Partition::id).cold_collect());
         }
 
-        let plan = reset::plan(admin, &group, ids, self.to).await.or_fail(&what)?;
+        let to = match self.to {
+            Target::Position(position) => position,
+            Target::Skip(_) => Position::Start,
+        };
+        let mut plan = reset::plan(admin, &group, ids, to).await.or_fail(&what)?;
+        if let Target::Skip(_) = self.to {
+            for rows in plan.chunk_by_mut(|one, other| one.topic == other.topic) {
+                self.skip(&mut session.client, rows, &what).await?;
+            }
+        }
         if plan.is_empty() {
             let line = format!("{what}: it has no committed offsets. Name a topic with --topic");
             return Err(Failure::Request { code: NOT_FOUND, line });
@@ -199,6 +211,48 @@ impl Seek {
             reset::execute(admin, &group, &plan).await.or_fail(&what)?;
         }
         session.output.rows(&["topic", "partition", "from", "to"], &plan)
+    }
+
+    /// Moves the `rows` of one topic from the starts of their logs to where the skip ends. Aborted
+    /// records count, because the group may read them, and must not lose a good record instead.
+    async fn skip(
+        &self,
+        client: &mut Client<TokioEnv>,
+        rows: &mut [NewOffset],
+        what: &str,
+    ) -> Result<(), Failure> {
+        let mut origins = PartitionOffsets::new();
+        for NewOffset { topic, partition, from, to: start, .. } in &*rows {
+            let committed = from.ok_or_else(|| Failure::Request {
+                code: NOT_FOUND,
+                line: format!(
+                    "{what}: it has no committed offset in {topic}-{partition} to skip from. Name \
+                     other partitions, or an offset"
+                ),
+            })?;
+            // Records that retention has deleted are not among those to skip.
+            origins.insert(partition.unsigned_abs(), Offset(committed.max(*start)));
+        }
+
+        let name = &rows[0].topic;
+        let indexes = Vec::from_iter(origins.keys().copied());
+        let skipped = client.retry(async |client| {
+            let partitions = (&client.topic(name).await?, Some(&indexes[..]));
+            position::resolve(
+                client,
+                partitions,
+                self.to,
+                Some(&origins),
+                Isolation::ReadUncommitted,
+            )
+            .await
+        });
+        let skipped = skipped.await.map_err(failed(what))?;
+
+        for row in rows {
+            row.to = skipped[&row.partition.unsigned_abs()].0;
+        }
+        Ok(())
     }
 
     fn warn_if_out_of_range(&self, plan: &[NewOffset]) {

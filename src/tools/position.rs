@@ -1,15 +1,17 @@
 //! Places in a partition, as people name them: `start`, `end`, `42`, `-10`, `+10`, `@2026-01-31T08:00`, `@-1h`.
 
 use std::ops::Range;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use ottla_admin::offsets::Target;
 use ottla_base::types::Offset;
 use ottla_base::types::date::timestamp_ms;
+use ottla_client::client::consumer::Consumer;
 use ottla_client::client::offsets::{Isolation, PartitionOffsets, Partitions, Position};
 use ottla_client::client::{CallError, Client, Topic};
 use ottla_config::config::unit::duration;
 use ottla_os::TokioEnv;
+use ottla_protocol::api::ApiKey;
 
 use super::escape::quoted;
 use super::failure::Failure;
@@ -27,6 +29,11 @@ Positions:
 
 /// Numbers of 8 to 10 digits, such as 20270101 or the output of `date +%s`. As milliseconds they are in 1970.
 const SECONDS_OR_DATES: Range<i64> = 10_000_000..10_000_000_000;
+
+/// A skip fails if it gets no further for so long.
+const SKIP_WAIT_MAX: Duration = Duration::from_secs(30);
+/// A skip holds so many records at a time.
+const SKIP_RECORDS_MAX: u64 = 1000;
 
 /// As `position`, and also `+N`.
 pub fn target(text: &str) -> Result<Target, String> {
@@ -57,11 +64,48 @@ pub async fn resolve(
         None => client.resolve_with(topic, wanted, Position::Start, isolation).await?,
     };
     let ends = client.resolve_with(topic, wanted, Position::End, isolation).await?;
-    for (partition, offset) in &mut offsets {
-        let end = ends.get(partition).ok_or(CallError::IncompleteResponse)?;
-        *offset = Offset(offset.0.saturating_add_unsigned(count).min(end.0));
+    for (&partition, offset) in &mut offsets {
+        let end = *ends.get(&partition).ok_or(CallError::IncompleteResponse)?;
+        *offset = skip(client, (topic, partition), *offset..end, count, isolation).await?;
     }
     Ok(offsets)
+}
+
+/// The offset behind the first `count` records of `range`, or its end. The records are read, because
+/// the markers of transactions and the gaps of a compaction take offsets, too.
+async fn skip(
+    client: &Client<TokioEnv>,
+    (topic, partition): (&Topic, u32),
+    range: Range<Offset>,
+    count: u64,
+    isolation: Isolation,
+) -> Result<Offset, CallError> {
+    if count >= range.end.0.saturating_sub(range.start.0).max(0).unsigned_abs() {
+        return Ok(range.end);
+    }
+
+    let mut consumer = Consumer::new(client.duplicate());
+    consumer.assign(vec![(topic.clone(), [(partition, range.start)].into())]);
+    consumer.stop_at([((topic.id, partition), range.end)].into());
+    if isolation == Isolation::ReadUncommitted {
+        consumer.read_uncommitted();
+    }
+
+    let mut next = range.start;
+    let mut remaining = count;
+    while remaining > 0 {
+        let positions = consumer.positions();
+        let records =
+            consumer.poll(SKIP_WAIT_MAX, remaining.min(SKIP_RECORDS_MAX) as usize).await?;
+        match records.last() {
+            Some(last) => next = last.offset.plus(1),
+            None if consumer.is_at_end() => return Ok(range.end),
+            None if consumer.positions() != positions => {}
+            None => return Err(CallError::TimedOut { api: ApiKey::Fetch, limit: SKIP_WAIT_MAX }),
+        }
+        remaining -= records.len() as u64;
+    }
+    Ok(next)
 }
 
 /// Refuses a timestamp that lacks its `@`. `ends` are those of the partitions.

@@ -13,7 +13,7 @@ use ottla::admin::health::trouble::Kind;
 use ottla::admin::survey::Survey;
 use ottla::admin::transactions::{self, hanging};
 use ottla::admin::users::{self, Password};
-use ottla::admin::{Admin, Error, offsets};
+use ottla::admin::{Admin, Error};
 use ottla::client::offsets::Position;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::end_txn_request::EndTxnRequest;
@@ -257,14 +257,8 @@ fn seek<'a>(admin: &'a Admin, partitions: &[Partition], to: i64) -> Boxed<'a, ()
     let ids = partitions.iter().map(Partition::id).cold_collect();
     Box::pin(async move {
         let group = reset::group_or_new(admin, NAME, groups::Kind::Classic).await.map_err(text)?;
-        let plan = reset::plan(
-            admin,
-            &group,
-            Some(ids),
-            offsets::Target::Position(Position::At(Offset(to))),
-        )
-        .await
-        .map_err(text)?;
+        let plan =
+            reset::plan(admin, &group, Some(ids), Position::At(Offset(to))).await.map_err(text)?;
         reset::execute(admin, &group, &plan).await.map_err(text)
     })
 }

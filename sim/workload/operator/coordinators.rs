@@ -6,7 +6,6 @@ use ottla::admin::cluster::PartitionId;
 use ottla::admin::coordinators::Coordinators;
 use ottla::admin::groups::description::{self, Group};
 use ottla::admin::groups::{self, Kind, progress, reset};
-use ottla::admin::offsets::Target;
 use ottla::admin::{Error, check, only};
 use ottla::client::offsets::Position;
 use ottla::protocol::error::ErrorCode;
@@ -25,8 +24,7 @@ impl Case {
 
         let group = reset::group_or_new(&self.admin, &self.name, Kind::Classic).await?;
         let ids = BTreeSet::from([partition_id()]);
-        let first = Target::Position(Position::At(Offset(0)));
-        let plan = reset::plan(&self.admin, &group, Some(ids), first).await?;
+        let plan = reset::plan(&self.admin, &group, Some(ids), Position::At(Offset(0))).await?;
         reset::execute(&self.admin, &group, &plan).await?;
 
         // Retention may have raised the start of the log.

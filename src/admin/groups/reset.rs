@@ -6,12 +6,11 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 
 use super::description::{Group, describe};
-use super::progress::GroupProgress;
 use super::{Kind, progress};
 use crate::client::fetch::LATEST;
 use crate::client::offsets::Position;
 use crate::cluster::{self, Partition, PartitionId};
-use crate::offsets::{self, Offsets, Target};
+use crate::offsets::{self, Offsets};
 use crate::protocol::error::ErrorCode;
 use crate::types::cold::ColdCollect;
 use crate::words::{examples, plural};
@@ -43,16 +42,13 @@ pub async fn plan(
     admin: &Admin,
     group: &Group,
     ids: Option<BTreeSet<PartitionId>>,
-    to: Target,
+    to: Position,
 ) -> Result<Vec<NewOffset>, Error> {
     let current = progress::of_group(admin, group).await?;
     let ids = ids.unwrap_or_else(|| current.keys().cloned().cold_collect());
 
     let ends = admin.retry(|| offsets::find_all(admin, &ids, LATEST)).await?;
-    let targets = match to {
-        Target::Position(to) => admin.retry(|| offsets::resolve(admin, &ends, to)).await?,
-        Target::Skip(count) => skipped(admin, &current, &ends, count).await?,
-    };
+    let targets = admin.retry(|| offsets::resolve(admin, &ends, to)).await?;
 
     let rows = ids.into_iter().map(|id| NewOffset {
         from: current.get(&id).and_then(|progress| progress.offset),
@@ -62,28 +58,6 @@ pub async fn plan(
         partition: id.1,
     });
     Ok(rows.collect())
-}
-
-/// The offsets `count` further than those that the group would read next, and at most the `ends`.
-async fn skipped(
-    admin: &Admin,
-    current: &GroupProgress,
-    ends: &Offsets,
-    count: u64,
-) -> Result<Offsets, Error> {
-    let mut offsets = admin.retry(|| offsets::resolve(admin, ends, Position::Start)).await?;
-    for (id @ (topic, index), offset) in &mut offsets {
-        let committed = current.get(id).and_then(|progress| progress.offset).ok_or_else(|| {
-            Error::NotFound(format!(
-                "it has no committed offset in {topic}-{index} to skip from. Name other partitions, \
-                 or an offset"
-            ))
-        })?;
-
-        // Records that retention has deleted are not among those to skip.
-        *offset = committed.max(*offset).saturating_add_unsigned(count).min(ends[id]);
-    }
-    Ok(offsets)
 }
 
 /// A warning if the topics of `included` have further partitions. A reset of all committed offsets

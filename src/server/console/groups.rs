@@ -171,7 +171,7 @@ pub(super) async fn reset(
     commits: bool,
 ) -> Outcome<Page<ResetRow>> {
     let admin = cluster.admin();
-    let to = Target::Position(position(&form.to)?);
+    let to = position(&form.to)?;
     let group = description::describe(&admin, &form.group).await?;
     if !group.members.is_empty() {
         return Err(Problem::of_code(ErrorCode::NonEmptyGroup, None));
@@ -181,7 +181,7 @@ pub(super) async fn reset(
     let is_of_all_offsets = ids.is_none();
     let plan = reset::plan(&admin, &group, ids, to).await?;
     let end_max = plan.iter().map(|row| row.end).max().unwrap_or(0);
-    if let Some(line) = to.mistaken_time(end_max, admin.wall_ms()) {
+    if let Some(line) = Target::Position(to).mistaken_time(end_max, admin.wall_ms()) {
         return Err(Problem::invalid(&line));
     }
 
