@@ -1,11 +1,12 @@
 """What a cluster of 200 brokers and 200,000 partitions costs. Exits with 1 if a target is missed.
 
 The controller and one broker are real. This script simulates the brokers that have the partitions: they register and
-send heartbeats, and store nothing. They advertise the address of the real broker, which answers commands for them.
+send heartbeats, and store nothing. Each advertises a relay to the real broker, which so answers commands for it.
 The console checks which node answers at an address, so it calls them down.
 """
 
 import argparse
+import asyncio
 import contextlib
 import multiprocessing
 import resource
@@ -35,6 +36,8 @@ from mirrors import Mirror
 CONTROLLER = 1
 BROKER = 2
 FIRST_SIMULATED = 101
+API_VERSIONS = 18
+IDENTITY_SINCE = 5
 PARTITIONS_PER_TOPIC = 10
 TOPICS_PER_REQUEST = 500
 # No wait is expected to come near it. It only ends a run that would hang.
@@ -80,6 +83,32 @@ class ControllerNode(OttlaNode):
         return [topic["partitions"][0]["error_code"] for topic in described["topics"]] == [0]
 
 
+def for_real_broker(request: bytes) -> bytes:
+    """A command names the node that it expects in the last field of its ApiVersions. Nodes are not deceived."""
+    api, version = struct.unpack_from(">hh", request)
+    is_from_command = request[10:].startswith(b"ottla")
+    if api != API_VERSIONS or version < IDENTITY_SINCE or not is_from_command:
+        return request
+    return request[:-5] + struct.pack(">i", BROKER) + request[-1:]
+
+
+async def relay(listeners: list[socket.socket], host: str, port: int) -> None:
+    async def copy(source: asyncio.StreamReader, target: asyncio.StreamWriter, has_requests: bool) -> None:
+        with contextlib.closing(target), contextlib.suppress(asyncio.IncompleteReadError, OSError):
+            while True:
+                length = await source.readexactly(4)
+                frame = await source.readexactly(int.from_bytes(length))
+                target.write(length + (for_real_broker(frame) if has_requests else frame))
+
+    async def serve(from_client: asyncio.StreamReader, to_client: asyncio.StreamWriter) -> None:
+        with contextlib.closing(to_client), contextlib.suppress(OSError):
+            from_broker, to_broker = await asyncio.open_connection(host, port)
+            await asyncio.gather(copy(from_client, to_broker, True), copy(from_broker, to_client, False))
+
+    servers = [await asyncio.start_server(serve, sock=listener) for listener in listeners]
+    await asyncio.gather(*(server.serve_forever() for server in servers))
+
+
 @dataclass
 class SimulatedBroker:
     id: int
@@ -92,6 +121,7 @@ class LargeCluster:
         self.directory = directory
         self.topics = [f"events-{number:06}" for number in range(topics)]
         self.simulated: list[SimulatedBroker] = []
+        self.relays: multiprocessing.Process | None = None
 
         self.controller = ControllerNode(directory / "controller")
         self.broker = OttlaNode(directory / "broker")
@@ -116,9 +146,16 @@ class LargeCluster:
         (node.directory / "server.properties").write_text("".join(lines))
 
     def start(self, simulated_brokers: int) -> None:
+        listeners = [socket.create_server((self.broker.host, 0)) for _ in range(simulated_brokers)]
+        relaying = (listeners, self.broker.host, self.broker.port)
+        self.relays = multiprocessing.Process(target=lambda: asyncio.run(relay(*relaying)), daemon=True)
+        self.relays.start()
+
         self.controller.start()
         self.wait_for_term()
-        self.simulated = [self.register(FIRST_SIMULATED + number) for number in range(simulated_brokers)]
+        for node, listener in enumerate(listeners, FIRST_SIMULATED):
+            with listener:
+                self.simulated.append(self.register(node, listener.getsockname()[1]))
         self.beat()
 
         # The real broker has not registered yet, so it gets none of these partitions.
@@ -144,7 +181,7 @@ class LargeCluster:
         body = {"timeout_ms": 1000 * SECONDS_MAX, "topics": []}
         wait_until(lambda: self.ask_controller("ListPartitionReassignments", 0, body)["error_code"] == 0, SECONDS_MAX)
 
-    def register(self, node: int) -> SimulatedBroker:
+    def register(self, node: int, port: int) -> SimulatedBroker:
         connection = self.connect()
         software = {"client_software_name": "bench", "client_software_version": "1"}
         features = [
@@ -152,7 +189,7 @@ class LargeCluster:
             for name, least, most in map(dict.values, connection.ask("ApiVersions", 4, software)["supported_features"])
         ]
 
-        listener = {"name": "PLAINTEXT", "host": self.broker.host, "port": self.broker.port}
+        listener = {"name": "PLAINTEXT", "host": self.broker.host, "port": port}
         identity = {"broker_id": node, "cluster_id": brokers.CLUSTER_ID, "incarnation_id": uuid.uuid4()}
         body = {**identity, "listeners": [listener], "features": features, "rack": None, "log_dirs": [uuid.uuid4()]}
         registered = connection.ask("BrokerRegistration", 3, body)
@@ -392,6 +429,8 @@ def main() -> None:
         finally:
             cluster.broker.discard()
             cluster.controller.discard()
+            if cluster.relays:
+                cluster.relays.kill()
 
     sys.exit(0 if is_met else 1)
 
