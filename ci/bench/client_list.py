@@ -8,6 +8,7 @@ The exit code is 1 if a target is missed.
 
 import argparse
 import contextlib
+import re
 import resource
 import statistics
 import struct
@@ -125,7 +126,7 @@ def time_lists(count: int) -> bool:
                 began = time.monotonic()
                 listed = ottla(node, "client", "list", *flags).stdout
                 seconds.append(time.monotonic() - began)
-                assert listed.count("client-") == count, "each connection has its row"
+                assert len(re.findall(r"client-\d", listed)) == count, "each connection has its row"
 
             command = " ".join(["ottla client list", *flags])
             print(f"{command}: {count:,} connections in {statistics.median(seconds):.3f} s, at most {max(seconds):.3f} s")
