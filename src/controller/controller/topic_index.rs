@@ -79,8 +79,14 @@ impl TopicIndex {
         ids.dedup();
         WorkCount::ScannedPartitions.add(ids.len());
 
-        ids.into_iter().map(|(id, index)| {
-            let topic = self.topics.get(&id).expect("the index has no deleted topic");
+        // The partitions of a topic are adjacent, and the search for the topic is most of the cost.
+        let mut last: Option<&Topic> = None;
+        ids.into_iter().map(move |(id, index)| {
+            last.take_if(|topic| topic.id != id);
+            let topic = *last.get_or_insert_with(|| {
+                self.topics.get(&id).expect("the index has no deleted topic")
+            });
+
             let partition = topic.partition(index).expect("the index has no deleted partition");
             FoundPartition { topic, index, partition }
         })
