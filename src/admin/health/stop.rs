@@ -179,11 +179,11 @@ impl Stop {
         let stopping =
             Vec::from_iter(cluster::active(&survey.brokers).filter(|id| self.nodes.contains(id)));
         let stopping_beside = |broker: i32| stopping.iter().filter(move |node| **node != broker);
-        let asked =
+        let reporting =
             Vec::from_iter(survey.up().filter(|broker| stopping_beside(*broker).next().is_some()));
 
         let mut found = Vec::new();
-        for (broker, report) in reports(admin, &asked).await {
+        for (broker, report) in reports(admin, &reporting).await {
             match report {
                 Ok(Some(Report { repair_sources: Some(sources), .. }))
                     if !stopping_beside(broker).any(|node| sources.contains(node)) => {}
@@ -208,11 +208,11 @@ impl Stop {
         survey: &Survey,
         visible: &[Partition],
     ) -> Result<Vec<Trouble>, Error> {
-        let asked = Vec::from_iter(survey.up().filter(|node| self.nodes.contains(node)));
+        let reporting = Vec::from_iter(survey.up().filter(|node| self.nodes.contains(node)));
 
         let mut troubles = Vec::new();
         let mut affected = BTreeMap::<Kind, usize>::new();
-        for (node, report) in reports(admin, &asked).await {
+        for (node, report) in reports(admin, &reporting).await {
             let report = report.ok().flatten().unwrap_or_default();
             if report.hides_topics && is_behind(&report, committed_end(survey)) {
                 let detail = format!("broker {node} lacks the latest metadata of hidden topics");
@@ -226,7 +226,8 @@ impl Stop {
 
             for (replication, count) in hidden {
                 // Each stopping broker in the ISR reports the partition, and the first one counts.
-                let is_first = !replication.isr.iter().any(|id| *id < node && asked.contains(id));
+                let is_first =
+                    !replication.isr.iter().any(|id| *id < node && reporting.contains(id));
                 let impact = self.impact(&replication, &|id| survey.is_up(id));
                 if let Some(kind) = impact.filter(|_| is_first) {
                     *affected.entry(kind).or_default() += count;
