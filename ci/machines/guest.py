@@ -13,6 +13,8 @@ from kernels import Kernel
 
 # Only a guest that hangs needs this long for anything, also on a busy host.
 WAIT_SECONDS_MAX = 600
+# A boot takes seconds. One that takes this long is tried once more.
+BOOT_SECONDS_MAX = 120
 POLL_SECONDS = 0.3
 # The ports of each kind: one for each start of a node.
 STARTS_MAX = 3
@@ -44,6 +46,10 @@ EMULATORS = {
 
 class Failure(Exception):
     """A cell has failed."""
+
+
+class SlowBoot(Failure):
+    """The guest has not got as far as its first command."""
 
 
 @dataclass(frozen=True)
@@ -166,6 +172,21 @@ class Guest:
             self.qemu.kill()
             self.qemu.wait()
 
+    def discard(self) -> None:
+        self.cut_power()
+        for port in [*self.ports, self.shell]:
+            port.socket.close()
+
+    def wait_until_ready(self, seconds_max: float) -> None:
+        deadline = time.monotonic() + seconds_max
+
+        def watch() -> None:
+            self.watch()
+            if time.monotonic() > deadline:
+                raise SlowBoot(f"the guest has not booted in {seconds_max} s")
+
+        self.shell.receive(len(b"ready\n"), watch)
+
     def watch(self) -> None:
         if self.qemu and self.qemu.poll() is not None:
             raise Failure("QEMU has ended")
@@ -208,14 +229,21 @@ def booted(machine: Machine, boot: kernels.BootFiles, programs: Path, data: Path
     guest = Guest(machine, folder)
     try:
         guest.power_on(boot, programs, data)
-        # The guest's first line says that it is ready.
-        guest.read_line()
+        try:
+            guest.wait_until_ready(BOOT_SECONDS_MAX)
+        except SlowBoot as slow:
+            # Linux 5.10 has hung in a mount here. No node has run in this boot, so it says nothing of Ottla.
+            print(f"{slow}, so it gets another power cut", flush=True)
+            guest.discard()
+            (folder / "kernel.log").rename(folder / "kernel-of-slow-boot.log")
+
+            guest = Guest(machine, folder)
+            guest.power_on(boot, programs, data)
+            guest.wait_until_ready(WAIT_SECONDS_MAX)
         guest.check_identity()
 
         # Not each kernel has a driver for the clock, and a node refuses records from its future.
         guest.run(f"date -s @{int(time.time())}")
         yield guest
     finally:
-        guest.cut_power()
-        for port in [*guest.ports, guest.shell]:
-            port.socket.close()
+        guest.discard()
