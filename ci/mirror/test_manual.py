@@ -122,6 +122,7 @@ class Shop:
         self.orders = 0
         self.words = Counter()
         self.billed = []
+        self.delivery_errors = []
 
     def start_producer(self, cluster, registry):
         self.producer = topics.producer(cluster, message_timeout_ms=900_000, topic_metadata_refresh_interval_ms=1000)
@@ -148,15 +149,20 @@ class Shop:
         encode = AvroSerializer(self.registry, json.dumps({"type": "record", "name": "Order", "fields": fields}))
         for number in range(self.orders, self.orders + 30):
             order = encode(dict.fromkeys(self.fields, number), ORDERS)
-            self.producer.produce("orders", order, partition=number % self.partitions)
+            self.producer.produce("orders", order, partition=number % self.partitions, on_delivery=self.on_delivery)
             line = f"all w{number % 7}"
             self.producer.produce("lines", line)
             self.words.update(line.split())
         self.orders += 30
 
+    def on_delivery(self, error, _):
+        if error:
+            self.delivery_errors.append(error)
+
     def sell(self):
         self.produce()
         assert self.producer.flush(SECONDS_MAX) == 0
+        assert self.delivery_errors == []
 
     def check_each_result_exists_once(self, cluster):
         def counts():
@@ -258,12 +264,13 @@ def test_the_cut_over(scene):
     scene.change_topics()
     scene.add_schema()
 
-    [import_schemas] = steps.take("Stop the producers, let the workers of queues finish their jobs, and stop the consumers")
+    import_schemas, status = steps.take("Stop the producers, let the workers of queues finish their jobs, and stop the consumers")
     # The programs stop in the middle of this work.
     shop.sell()
     shop.billing.stop()
     shop.streams.stop()
     shell.do(import_schemas)
+    shell.wait_until("the new partition", lambda: "more partitions at the source" not in shell.repeat_until_content(status))
 
     assert steps.take("Restart the programs that only produce") == []
     shop.start_producer(scene.copy, scene.new_registry)
