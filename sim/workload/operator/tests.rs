@@ -3,12 +3,13 @@
 use std::path::{Path, PathBuf};
 
 /// Functions of these names change nothing.
-const READS: &str = "active_ids all_versions at between_brokers check check_sees_all \
-    check_sees_all_topics credentials describe describe_open entry fenced_broker find find_all flaw \
-    group_or_new implied_targets is_stale latest_versions level list may_remove_throttle measure \
-    metadata names of_both of_copy of_entity of_group of_groups of_topics of_transactions open \
-    partitions plan policy problems read reports resolve resolve_with_subjects subjects take \
-    topic_of validate verify version versions with_imports with_quorum";
+const READS: &str = "active_ids add_times all_versions at between_brokers check check_sees_all \
+    check_sees_all_topics credentials describe describe_open entry excess fenced_broker find \
+    find_all first_timestamp_ms flaw group_or_new implied_targets is_stale latest_versions level \
+    list may_remove_throttle measure metadata names obstacle of_both of_copy of_entity of_group \
+    of_groups of_topics of_transactions omissions open partitions plan policy problems read \
+    reports resolve resolve_with_subjects subjects take topic_of validate verify version versions \
+    with_imports with_quorum";
 
 /// These carry the requests of the others.
 const TRANSPORT: &str = "ask call call_each change join_all retry send sleep submit";
