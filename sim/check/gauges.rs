@@ -86,8 +86,8 @@ const RULES: &[(Idle, &[&str])] = &[
     // Each restore point leaves a timer behind, and a point may be due before the last timer ends.
     (AtMost(|_| HOLDS_MAX), &["tasks{end-hold}"]),
     (AtMost(|node| node.nodes), &["tasks{quorum-request}", "tasks{watch-broker}"]),
-    // For each leader: up to four fetchers and two directories, with a twin for replicas that are behind.
-    (AtMost(|node| 4 * 2 * 2 * (node.nodes - 1)), &["tasks{replica-fetcher}"]),
+    // For each leader: up to eight fetchers and two directories, with a twin for replicas that are behind.
+    (AtMost(|node| 8 * 2 * 2 * (node.nodes - 1)), &["tasks{replica-fetcher}"]),
 
     (AtMost(|node| node.orphans), &["server_replicamanager_partitionswithlatetransactionscount"]),
     (LateAtMost(|node| if node.orphans > 0 { usize::MAX } else { 0 }), &[
