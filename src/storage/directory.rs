@@ -43,6 +43,7 @@ pub mod metadata_offset;
 pub mod name;
 pub mod offset_checkpoint;
 pub mod open;
+pub mod removal_delay;
 pub mod reserve;
 pub mod startup;
 

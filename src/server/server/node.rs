@@ -36,6 +36,7 @@ use crate::directory::error::DirectoryError;
 use crate::directory::flusher::DirectoryOffline;
 use crate::directory::from_kafka;
 use crate::directory::journal::lockout;
+use crate::directory::removal_delay::RemovalDelay;
 use crate::directory::startup::{Copies, LogDirectories};
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -425,7 +426,7 @@ async fn start_on(
         broker.start(None, updates, publisher, disks.logs);
     }
     for (directory, path) in deleted {
-        directory.files.remove_log_later(path, Duration::ZERO);
+        directory.files.remove_log_later(path, RemovalDelay::NONE);
     }
     Ok(Node { ready, metadata, membership, quorum, broker, server, shutdown_grace })
 }

@@ -7,6 +7,7 @@ use tokio::sync::watch;
 
 use crate::directory::delays::Delays;
 use crate::directory::health::Health;
+use crate::directory::removal_delay::RemovalDelay;
 use crate::types::Instant;
 
 /// Further calls are not timed: older ones are.
@@ -18,7 +19,7 @@ pub struct DiskCondition {
     pub appends: RunningCalls,
     was_full: AtomicBool,
     /// It has been full since it was last healthy.
-    is_full: AtomicBool,
+    is_full: watch::Sender<bool>,
     is_blocked: AtomicBool,
     /// It has been full, or a call has hung, since it was last healthy.
     is_stalled: AtomicBool,
@@ -87,11 +88,15 @@ impl DiskCondition {
     }
 
     pub fn set_full(&self, is_full: bool) {
-        self.is_full.store(is_full, Ordering::Relaxed);
+        self.is_full.send_if_modified(|old| std::mem::replace(old, is_full) != is_full);
     }
 
     pub fn is_full(&self) -> bool {
-        self.is_full.load(Ordering::Relaxed)
+        *self.is_full.borrow()
+    }
+
+    pub(crate) fn removal_delay(&self, duration: Duration) -> RemovalDelay {
+        RemovalDelay::new(duration, self.is_full.subscribe())
     }
 
     pub fn set_stalled(&self, is_stalled: bool) {

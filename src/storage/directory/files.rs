@@ -11,7 +11,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use ottla_base::warn;
 
@@ -19,6 +18,7 @@ use super::error::{DirectoryError, io_error, malformed, write_error};
 use super::meta_properties::{self, Access, MetaProperties};
 use super::name::{LogState, TopicPartition};
 use super::offset_checkpoint::{self, OffsetCheckpoint, Offsets};
+use super::removal_delay::RemovalDelay;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::disk::{Disk, Entry, Space};
@@ -225,10 +225,10 @@ impl DirectoryFiles {
     }
 
     /// Removes a renamed log after `delay`, because readers may still use its files.
-    pub fn remove_log_later(&self, renamed: PathBuf, delay: Duration) {
+    pub fn remove_log_later(&self, renamed: PathBuf, delay: RemovalDelay) {
         let env = self.env.clone();
         self.env.spawn("remove-log", async move {
-            env.clock().sleep(delay).await;
+            delay.pass(env.clock()).await;
             for pause in deleted_files::retry_pauses(&env) {
                 match remove_log(env.disk(), &renamed).await {
                     Err(error) if error.kind() != io::ErrorKind::NotFound => {

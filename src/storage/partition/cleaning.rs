@@ -299,11 +299,11 @@ impl PartitionCleaning<'_> {
         partition.replace_segments(std::slice::from_ref(&segment)).await?;
         partition.report_replaced(segment.segment().base);
 
-        let delay =
-            partition.file_delete_delay().max(partition.env.duration(Bound::CleanedFilesDelay));
+        let delay = partition.file_delete_delay();
+        let delay_min = partition.env.duration(Bound::CleanedFilesDelay);
         let clock = partition.env.clock().clone();
         partition.env.spawn("remove-segments", async move {
-            clock.sleep(delay).await;
+            tokio::join!(biased; delay.pass(&clock), clock.sleep(delay_min));
             segment.remove_old().await;
         });
         Ok(())

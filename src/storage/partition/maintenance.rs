@@ -11,6 +11,7 @@ use crate::config::topic::TopicConfig;
 use crate::directory::disk_errors::Remedy;
 use crate::directory::flusher::Flushable;
 use crate::directory::offset_checkpoint::CheckpointOffsets;
+use crate::directory::removal_delay::RemovalDelay;
 use crate::directory::reserve::ReserveUse;
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -86,12 +87,14 @@ impl Partition {
         self.lock_if_unpacked().map_or(0, |state| state.log.bytes_since_checkpoint())
     }
 
-    /// How long deleted files remain for readers. On a full disk they are removed at once.
-    pub fn file_delete_delay(&self) -> Duration {
+    /// On a full disk, deleted files are removed at once.
+    pub fn file_delete_delay(&self) -> RemovalDelay {
         if self.flusher.is_full() {
-            return Duration::ZERO;
+            return RemovalDelay::NONE;
         }
-        Duration::from_millis(self.lock().config.file_delete_delay_ms.max(0) as u64)
+
+        let delay_ms = self.lock().config.file_delete_delay_ms.max(0) as u64;
+        self.disk().removal_delay(Duration::from_millis(delay_ms))
     }
 
     pub fn expire_producers(&self) {
@@ -313,7 +316,7 @@ impl Partition {
         let (segments, delay) = (removal.bases().len(), self.file_delete_delay());
         let clock = self.env.clock().clone();
         self.env.spawn("remove-segments", async move {
-            clock.sleep(delay).await;
+            delay.pass(&clock).await;
             removal.remove_files().await;
         });
         Ok(segments)

@@ -10,7 +10,6 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
 
 use ottla_base::{error, warn};
 
@@ -18,6 +17,7 @@ use crate::directory::LogDirectory;
 use crate::directory::disk_errors::DISK_FULL_RETRY_INTERVAL;
 use crate::directory::flusher::Flushable;
 use crate::directory::name::{LogState, TopicPartition};
+use crate::directory::removal_delay::RemovalDelay;
 use crate::env::clock::Clock;
 use crate::env::disk::Disk;
 use crate::env::{Env, probe};
@@ -326,7 +326,7 @@ async fn rename_logs(directory: &LogDirectory, logs: &[Removal]) -> bool {
         if let Some(partition) = partition {
             partition.wait_until_unused().await;
         }
-        let delay = partition.as_deref().map_or(Duration::ZERO, Partition::file_delete_delay);
+        let delay = partition.as_deref().map_or(RemovalDelay::NONE, Partition::file_delete_delay);
         match directory.files.rename_log(name, *rename_to) {
             Ok(path) if *rename_to == LogState::Deleted => deleted.push((path, delay)),
             Ok(path) => warn!(log = %name, renamed = %path.display(), "stray log renamed"),

@@ -10,13 +10,13 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, MutexGuard};
-use std::time::Duration;
 
 use ottla_base::{error, info, warn};
 
 use crate::directory::LogDirectory;
 use crate::directory::files::read_text;
 use crate::directory::name::{LogState, TopicPartition};
+use crate::directory::removal_delay::RemovalDelay;
 use crate::directory::startup::LocatedLogs;
 use crate::env::disk::Disk;
 use crate::env::{Env, probe};
@@ -148,7 +148,7 @@ impl Storage {
             // Without the sync, a power cut could bring a log back with a part of its files.
             if !deleted.is_empty() && directory.sync_names().await.is_ok() {
                 for path in deleted {
-                    directory.files.remove_log_later(path, Duration::ZERO);
+                    directory.files.remove_log_later(path, RemovalDelay::NONE);
                 }
             }
         }

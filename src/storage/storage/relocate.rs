@@ -21,6 +21,7 @@ use ottla_base::{info, warn};
 
 use crate::directory::LogDirectory;
 use crate::directory::name::{LogState, TopicPartition};
+use crate::directory::removal_delay::RemovalDelay;
 use crate::env::clock::Clock;
 use crate::env::disk::Disk;
 use crate::env::erased::DynEnv;
@@ -193,7 +194,7 @@ impl Storage {
             Err(error) => Err(error),
         };
         if done.is_err() {
-            moving.to.files.remove_log_later(path, Duration::ZERO);
+            moving.to.files.remove_log_later(path, RemovalDelay::NONE);
         }
         done
     }
@@ -222,7 +223,7 @@ impl Storage {
             now_ms,
         );
         // On a full disk the directory may be there without its files.
-        let remove = |_: &OpenError| to.files.remove_log_later(path.clone(), Duration::ZERO);
+        let remove = |_: &OpenError| to.files.remove_log_later(path.clone(), RemovalDelay::NONE);
         let (log, _) = opened.await.inspect_err(remove)?;
 
         // A new replica of a tiered log asks for the producers at its first local batch.

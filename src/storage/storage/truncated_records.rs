@@ -3,12 +3,12 @@
 
 use std::io::{self, IoSlice};
 use std::path::Path;
-use std::time::Duration;
 
 use ottla_base::error;
 
 use crate::directory::LogDirectory;
 use crate::directory::name::{LogState, TopicPartition};
+use crate::directory::removal_delay::RemovalDelay;
 use crate::env::Env;
 use crate::env::disk::{Disk, File, Open};
 use crate::env::erased::DynEnv;
@@ -46,7 +46,7 @@ impl Storage {
             Ok(()) => error!(%partition, from, high_watermark, kept_in = %stray.display(),
             "truncating committed records that the leader lacks; a copy is kept"),
             Err(error) => {
-                directory.files.remove_log_later(stray, Duration::ZERO);
+                directory.files.remove_log_later(stray, RemovalDelay::NONE);
                 error!(%partition, from, high_watermark, %error,
                 "truncating committed records that the leader lacks; no copy could be kept");
             }

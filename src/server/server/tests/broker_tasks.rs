@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use super::*;
 use crate::broker::registration::{self, RegisterError};
 use crate::controller::testing::TestController;
+use crate::directory::removal_delay::RemovalDelay;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
 use crate::protocol::messages::broker_registration_request::BrokerRegistrationRequest;
@@ -122,7 +123,7 @@ async fn a_deleted_log_whose_removal_fails_is_removed_later() {
     disk.put(&log.join("records"), vec![1]);
     let is_there = || disk.paths().iter().any(|path| path.starts_with(log));
     disk.set_fault(move |path| path.starts_with(log).then_some(io::ErrorKind::Other));
-    world.broker.directories()[0].files.remove_log_later(log.into(), Duration::ZERO);
+    world.broker.directories()[0].files.remove_log_later(log.into(), RemovalDelay::NONE);
     world.pass(SECOND).await;
     assert!(is_there());
     disk.set_fault(|_| None);

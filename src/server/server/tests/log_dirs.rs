@@ -177,3 +177,25 @@ async fn the_metadata_does_not_wait_until_a_full_disk_has_freed_a_deleted_topic(
     world.pass(20 * SECOND).await;
     assert!(!has_log());
 }
+
+#[tokio::test]
+async fn a_deleted_topic_leaves_a_disk_that_becomes_full_afterwards() {
+    use crate::protocol::messages::delete_topics_request::DeleteTopicsRequest;
+
+    let world = World::start(&[]).await;
+    let mut peer = world.connect().await;
+    peer.create("t").await;
+    peer.create("deleted").await;
+    let topic_names = vec![Text::new("deleted")];
+    peer.call(&DeleteTopicsRequest { topic_names, timeout_ms: 60_000, ..Default::default() }, 4)
+        .await;
+
+    let disk = world.env.disk();
+    let has_log = || disk.paths().iter().any(|path| path.to_string_lossy().contains("deleted-0"));
+    world.pass(10 * SECOND).await;
+    assert!(has_log(), "its files remain for readers");
+
+    world.broker.directories()[0].condition().on_full();
+    world.pass(5 * SECOND).await;
+    assert!(!has_log());
+}
