@@ -33,8 +33,6 @@
 //!   or a failed sync in the run.
 //! - **A clock jumps, or the leader changes**. Excused: A LogAppendTime that falls. Cause: A clock
 //!   jumped in the run, or a term ended.
-//! - **A clock jumps, or the leader changes**. Excused: A restore that passes over a lost point.
-//!   Cause: An intact point before that one is later than the time that was asked for.
 //! - **A tiered log's leader restarts**. Excused: A lower start than it has named. Cause: The
 //!   manifest did not have the higher one.
 //! - **Several replicas of a partition, or its only one**. Excused: What a damaged log lacks.

@@ -1,6 +1,7 @@
-//! The store loses the point that a restore would take. The restore must not go on with an older one.
+//! The store loses the point that a restore would take. The restore must not silently go on with an older one.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use ottla::remote::format::point_key;
 use ottla::remote::point::PointId;
@@ -8,7 +9,7 @@ use ottla::server::restore::choice::{Points, Reporter, Selector, Wanted};
 
 use super::{SecondCluster, inconsistent};
 use crate::broker::source;
-use crate::check::objects::format::{Catalog, Point};
+use crate::check::objects::format::Catalog;
 use crate::check::objects::{Key, StoreReader};
 use crate::invariants::Violation;
 use crate::plan::store::STORE_URL;
@@ -47,31 +48,22 @@ pub(super) async fn check(cluster: &SecondCluster, prng: &mut Prng) -> Result<bo
         return Ok(true);
     }
 
-    // After a clock went back, an intact point before the lost one may be later than that time. A
-    // search by time ends at such a point, with or without the loss.
-    let next =
-        store.with_objects(|objects| StoreReader(objects).load(Key::Point(taken.number + 1)));
-    if let (Some(at), Ok(Point { id: next, .. })) = (at, next)
-        && next.number < meant.number
-        && next.time_ms > at
-    {
-        return Ok(true);
-    }
-
     Err(inconsistent(format!(
         "{selector:?} means {meant:?}, and after its loss a restore takes {taken:?}"
     )))
 }
 
-/// `None` if the command fails.
+/// `None` if the command fails, or warns.
 async fn choose(cluster: &SecondCluster, selector: Selector) -> Result<Option<PointId>, Violation> {
     let plan = cluster.plan.clone();
     let choosing = cluster.ask("the choice of a point", async move |client| {
         let Ok(points) = Points::open(source(client.env(), &plan)?).await else { return Ok(None) };
 
-        let reporter = Reporter { on_warning: &|_| (), on_searched: &drop };
+        let has_warned = AtomicBool::new(false);
+        let on_warning = &|_: &str| has_warned.store(true, Ordering::Relaxed);
+        let reporter = Reporter { on_warning, on_searched: &drop };
         let opened = selector.open(&points, Wanted::AllBut(&BTreeSet::new()), reporter).await;
-        Ok(opened.ok().map(|reader| reader.point.id))
+        Ok(opened.ok().map(|reader| reader.point.id).filter(|_| !has_warned.into_inner()))
     });
     choosing.await
 }

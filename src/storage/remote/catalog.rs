@@ -18,12 +18,23 @@ use crate::types::cold::{ColdCollect, ColdSort};
 pub const CATALOG_KEY: &str = "backup";
 /// After so many absent points in a row, a listing is cheaper than more tries.
 const MISSES_MAX: usize = 3;
+/// So many points behind the result of a search by time are read, in case a clock went back.
+const LATER_POINTS_MAX: usize = 32;
 
 /// The points `first..end` can be restored, unless they are thinned out. Both numbers only rise. Point `end` may be stored, too, and no later one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Catalog {
     pub first: u64,
     pub end: u64,
+}
+
+/// A point that a time may mean, although a later one stands before it.
+#[derive(Debug, PartialEq, Eq)]
+pub enum HiddenPoint {
+    /// The point is intact, and its time is not after the wanted one.
+    InTime(PointId),
+    /// These points are lost, and their times with them.
+    Lost(Range<u64>),
 }
 
 struct TimeSearch {
@@ -237,6 +248,37 @@ impl Bucket {
         Ok(Range::default())
     }
 
+    /// Looks behind the point that `point_at` has found, for one that its search cannot see.
+    ///
+    /// That search relies on the order of the times. A clock that went back breaks the order, and
+    /// if the point after the jump is lost, no other point need show that.
+    pub async fn hidden_point(
+        &self,
+        catalog: Catalog,
+        found: u64,
+        time_ms: i64,
+    ) -> Result<Option<HiddenPoint>, RemoteError> {
+        let mut last = found;
+        for _ in 0..LATER_POINTS_MAX {
+            let next = self.readable_point(&mut (last + 1..catalog.end)).await?;
+            if next.as_ref().is_none_or(|next| next.id.number > last + 1) {
+                let lost = self.lost_points_after(catalog, last).await?;
+                if !lost.is_empty() {
+                    return Ok(Some(HiddenPoint::Lost(lost)));
+                }
+            }
+
+            match next {
+                Some(next) if next.id.time_ms <= time_ms => {
+                    return Ok(Some(HiddenPoint::InTime(next.id)));
+                }
+                Some(next) => last = next.id.number,
+                None => break,
+            }
+        }
+        Ok(None)
+    }
+
     async fn search_time(&self, catalog: Catalog, time_ms: i64) -> Result<TimeSearch, RemoteError> {
         let mut later = match self.point_before(catalog, catalog.end).await? {
             Some(newest) if newest.id.time_ms > time_ms => newest.id,
@@ -436,6 +478,28 @@ mod tests {
             let found = bucket.point_at(catalog, time_ms).await.unwrap();
             assert_eq!(found.map(|point| point.id.number), expected, "at {time_ms}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_point_behind_a_later_one_is_seen_whether_it_is_intact_or_lost() {
+        let dir = tempfile::tempdir().unwrap();
+        let bucket = bucket_in(&dir);
+        for (number, time_ms) in [(0, 0), (1, 10), (2, 9005), (3, 9000), (4, 9020)] {
+            let id = PointId { number, time_ms };
+            let point = RestorePoint { id, thinned_from: Some(number), ..RestorePoint::default() };
+            bucket.swap(&point_key(number), &Arc::new(point), None).await.unwrap();
+        }
+        let catalog = Catalog { first: 0, end: 5 };
+        let hidden = async |time_ms| bucket.hidden_point(catalog, 1, time_ms).await.unwrap();
+
+        let in_time = HiddenPoint::InTime(PointId { number: 3, time_ms: 9000 });
+        assert_eq!(hidden(9000).await, Some(in_time));
+        assert_eq!(hidden(8000).await, None);
+
+        bucket.delete(&point_key(3)).await.unwrap();
+        assert_eq!(bucket.point_at(catalog, 9000).await.unwrap().unwrap().id.number, 1);
+        assert_eq!(bucket.lost_points_at(catalog, 9000).await.unwrap(), 0..0);
+        assert_eq!(hidden(9000).await, Some(HiddenPoint::Lost(3..4)));
     }
 
     #[tokio::test]

@@ -1,7 +1,8 @@
 //! Chooses the restore point that the flags of a command mean.
 //!
 //! **Invariant.** No command takes an older point than the flags ask for and succeeds, whether the
-//! newer one is partial, corrupt or lost. Only `--point` chooses such a step back.
+//! newer one is partial, corrupt or lost. Only `--point` chooses such a step back. There is one
+//! exception, with a warning: see `UNSURE_STEP_BACK_MS_MAX`.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -9,7 +10,7 @@ use std::ops::Range;
 use super::transactions::needed_coordinator_topic;
 use crate::admin::words::plural;
 use crate::remote::bucket::{Bucket, RemoteError, split_damage};
-use crate::remote::catalog::Catalog;
+use crate::remote::catalog::{Catalog, HiddenPoint};
 use crate::remote::point::{PointId, RestorePoint};
 use crate::remote::point_reader::PointReader;
 use crate::types::{TopicId, TopicIdPartition, date};
@@ -17,6 +18,9 @@ use crate::types::{TopicId, TopicIdPartition, date};
 /// So many partial points are searched for one that has the wanted topics.
 const PARTIAL_POINTS_MAX: usize = 100;
 const EXAMPLES_MAX: usize = 3;
+/// A lost point behind a later one is meant only if a clock went back. That is so unlikely that it
+/// is only a warning, if the point that is taken instead is at most so much older than `--at`.
+const UNSURE_STEP_BACK_MS_MAX: i64 = 60_000;
 
 /// The flags `--at` and `--point`. Without both, the newest point is meant.
 #[derive(Clone, Copy, Debug, Default)]
@@ -138,6 +142,36 @@ impl Selector {
         }
     }
 
+    /// Says why `--at` may mean a newer point than `found`, although a later one stands between.
+    async fn hidden_after(
+        &self,
+        points: &Points,
+        found: PointId,
+        reporter: Reporter<'_>,
+    ) -> Result<Option<String>, ChoiceError> {
+        let Some(at) = self.at.filter(|at| self.point.is_none() && *at != found.time_ms) else {
+            return Ok(None);
+        };
+
+        let lost = match points.bucket.hidden_point(points.catalog, found.number, at).await? {
+            None => return Ok(None),
+            Some(HiddenPoint::InTime(newer)) => {
+                return Ok(Some(format!(
+                    "a clock went back, so --at also fits {}",
+                    name_of(newer)
+                )));
+            }
+            Some(HiddenPoint::Lost(numbers)) => lost_points(numbers).unwrap_or_default(),
+        };
+
+        let doubt = format!("{lost}, and --at may mean such a point if a clock went back");
+        if at - found.time_ms > UNSURE_STEP_BACK_MS_MAX {
+            return Ok(Some(doubt));
+        }
+        (reporter.on_warning)(&doubt);
+        Ok(None)
+    }
+
     /// For a restore. It refuses each step back, and names the points to choose from.
     pub async fn open(
         &self,
@@ -175,6 +209,9 @@ impl Selector {
         reporter: Reporter<'_>,
     ) -> Result<Choice, ChoiceError> {
         let mut steps_back = Vec::from_iter(self.lost_after(points, last.id).await?);
+        if steps_back.is_empty() {
+            steps_back.extend(self.hidden_after(points, last.id, reporter).await?);
+        }
 
         let reader = match wanted {
             Wanted::Topic(name) if self.takes_newest() => {
