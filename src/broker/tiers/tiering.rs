@@ -269,12 +269,24 @@ impl Tiering {
             let config = partition.peek_config();
             // An empty log may be that of a new disk.
             let may_be_behind = config.is_tiered() && epoch > LeaderEpoch(0);
-            if (has_backup
+            let uses_store = has_backup
                 || config.remote_storage_enable
-                || sweep.topics.contains(&partition.topic_id))
-                && let Some(gauges) =
-                    partition.gauges(true).filter(|it| it.end > Offset(0) || may_be_behind)
-            {
+                || sweep.topics.contains(&partition.topic_id);
+
+            // Health reports a failed call until the partition's next turn. A reader may have made
+            // that call, so even an empty log gets a turn then.
+            let known = self.state().led.get(&(partition.topic_id, partition.index)).cloned();
+            let failed = known.filter(|led| led.status().failure.is_some());
+            if !uses_store {
+                if let Some(led) = failed {
+                    led.status().failure = None;
+                }
+                continue;
+            }
+
+            let may_be_empty = may_be_behind || failed.is_some();
+            let gauges = partition.gauges(true);
+            if let Some(gauges) = gauges.filter(|gauges| gauges.end > Offset(0) || may_be_empty) {
                 let led = self.led(&partition, epoch);
                 due.extend(led.begin_work((gauges, config, sweep.number), now).then_some(led));
             }

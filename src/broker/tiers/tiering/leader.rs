@@ -121,10 +121,10 @@ impl LedManifest {
             .seen
             .as_ref()
             .is_some_and(|it| (it.0, it.2) == (seen.0, seen.2) && Arc::ptr_eq(&it.1, &seen.1));
-        if status.is_working
-            || status.backs_off(now)
-            || (is_same && !status.is_repair_due && status.due_at.is_none_or(|at| now < at))
-        {
+        let is_due = status.is_repair_due
+            || status.failure.is_some()
+            || status.due_at.is_some_and(|at| now >= at);
+        if status.is_working || status.backs_off(now) || (is_same && !is_due) {
             return false;
         }
         (status.seen, status.is_working) = (Some(seen), true);
