@@ -153,11 +153,6 @@ impl Operator {
             start_later(world, broker, &request.restart);
             return;
         }
-        if has_given_up_after_leap(world, broker, exit) {
-            let starting = world.clone();
-            world.scheduler.run_after(Duration::ZERO, move || starting.start(broker));
-            return;
-        }
         if exit.is_ok() || (reasons_to_stop(world, broker).is_empty() && !damaged) {
             let why = format!("{} stopped by itself: {exit:?}", world.name(broker));
             self.unexpected_stop.lock().unwrap().get_or_insert(why);
@@ -255,13 +250,6 @@ impl Operator {
             restarting.start(broker);
         });
     }
-}
-
-/// A start waits a minute for the session of an earlier process to end. A leap ends that minute at
-/// once, and a late copy of a request or a new controller may have renewed the session.
-fn has_given_up_after_leap(world: &World, broker: usize, exit: &Result<(), String>) -> bool {
-    let is_duplicate = |why: &String| why.contains("(DUPLICATE_BROKER_REGISTRATION)");
-    exit.as_ref().is_err_and(is_duplicate) && world.has_leaped_since_start(broker)
 }
 
 /// Starts a broker after a while.

@@ -73,8 +73,6 @@ struct Node {
     process: Option<NodeHandle>,
     /// When it was started, or resumed after a pause.
     runs_since: Duration,
-    /// How far the clocks had leaped when it was started.
-    leaped_at_start: Duration,
     /// Whether the process that runs, or ran last, has said that it serves.
     serving: Arc<AtomicBool>,
     /// Nobody starts it, or lets it go on.
@@ -192,7 +190,6 @@ impl World {
             starts: BTreeMap::new(),
             process: None,
             runs_since: Duration::ZERO,
-            leaped_at_start: Duration::ZERO,
             serving: Arc::default(),
             frozen: false,
             is_watched: true,
@@ -226,7 +223,6 @@ impl World {
         self.network.power_on(node);
         state.tasks = Tasks::default();
         state.runs_since = self.now();
-        state.leaped_at_start = self.scheduler.leaped();
         state.serving = Arc::default();
         let (stop, stop_asked) = oneshot::channel();
         state.stop = Some(stop);
@@ -326,11 +322,6 @@ impl World {
     pub fn running_since(&self, node: usize) -> Duration {
         let state = &self.nodes()[node];
         state.runs_since.max(state.lateness.punctual_since())
-    }
-
-    /// Whether the clocks have leaped since the latest process of `node` was started.
-    pub fn has_leaped_since_start(&self, node: usize) -> bool {
-        self.scheduler.leaped() != self.nodes()[node].leaped_at_start
     }
 
     pub fn lateness(&self, node: usize) -> Lateness {

@@ -136,15 +136,16 @@ pub async fn register(
     controller: &ControllerHandle,
     registration: BrokerRegistrationRequest,
 ) -> Result<(BrokerEpoch, Offset), RegisterError> {
-    let (mut first_answer, mut warning) = (None, RetryWarning::default());
+    let mut warning = RetryWarning::default();
+    // Only the pauses after a refusal count. Time without a controller, or in which this machine
+    // was suspended, says nothing about the other process.
+    let mut waited = Duration::ZERO;
     let (id, mut pause) = (NodeId(registration.broker_id), REGISTRATION_RETRY_INTERVAL);
     loop {
         let (response, end) = ask(env, controller, registration.clone()).await?;
-        // Time without a controller does not count.
-        let deadline = first_answer.get_or_insert(env.clock().now()).after(REGISTRATION_MAX);
         match accepted(response.error_code) {
             Err(RegisterError::Refused(ErrorCode::DuplicateBrokerRegistration)) => {
-                if env.clock().now() >= deadline {
+                if waited >= REGISTRATION_MAX {
                     return Err(RegisterError::IdInUse(id));
                 }
                 if warning.on_failure(env.clock().now()).is_some() {
@@ -155,6 +156,7 @@ pub async fn register(
                     pause = DUPLICATE_RETRY_INTERVAL;
                 }
                 env.clock().sleep(pause).await;
+                waited += pause;
             }
             done => return done.map(|()| (BrokerEpoch(response.broker_epoch), end)),
         }
