@@ -313,6 +313,10 @@ fn the_parts_of_the_broker_log_under_its_name() {
 
         for call in ["trace!(", "debug!(", "info!(", "warn!(", "error!("] {
             for arguments in code.split(call).skip(1) {
+                let arguments = match arguments.strip_prefix("cause: ") {
+                    Some(cause_and_rest) => cause_and_rest.split_once(',').unwrap().1,
+                    None => arguments,
+                };
                 assert!(
                     has_target && arguments.trim_start().starts_with("target: LOG_TARGET,"),
                     "{}: begin {call}..) with `target: LOG_TARGET`, a name in `ottla::broker`",

@@ -1,63 +1,25 @@
 //! An ERROR line calls an operator, so it needs a cause (`ErrorLinesHaveCause`). This judges each
 //! such line of a node when it is logged.
 //!
-//! A line that `EXPLAINED` does not list has no cause but damage. So a new line is checked by
+//! A line that names no `logging::cause` has none but damage. So a new line is checked by
 //! default. After damage, and during the drills, no line is judged.
 
 use std::cell::RefCell;
 use std::fmt::{self, Write};
 
+use ottla_base::logging::cause;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::filter::{LevelFilter, filter_fn};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
-use self::Cause::{FailedCall, Leap, LostRelaxedRecords, Shortage, SlowDisk, Twin};
 use crate::budget::Budget;
 use crate::disk::faults::FailureReason;
 use crate::invariants::{Invariant, Violation};
 use crate::nemesis::Nemesis;
 use crate::plan::fault::{Class, Fault, Lasting};
 use crate::world::World;
-
-#[derive(Clone, Copy, Debug)]
-enum Cause {
-    /// A disk call of this process has failed.
-    FailedCall,
-    /// This process has found no space or no file descriptors.
-    Shortage,
-    /// A fault has slowed this node's disk down.
-    SlowDisk,
-    /// The clocks have leaped, which ends each timeout of that moment.
-    Leap,
-    /// A fault has started a second process with the id of a node.
-    Twin,
-    /// A topic that does not sync each record may have lost committed records with the power.
-    LostRelaxedRecords,
-}
-
-/// The beginning of a message, and the causes of which it needs one.
-const EXPLAINED: [(&str, &[Cause]); 18] = [
-    ("cannot delete a log", &[FailedCall, Shortage]),
-    ("cannot load the coordinator", &[FailedCall]),
-    ("cannot make the deletion of logs durable", &[FailedCall, Shortage]),
-    ("cannot read a log for its compaction", &[FailedCall]),
-    ("cannot rename a stray log", &[FailedCall, Shortage]),
-    ("cannot verify a segment", &[FailedCall, Shortage]),
-    ("cannot write a checkpoint", &[FailedCall]),
-    ("cannot write a compacted segment", &[FailedCall]),
-    ("controller stops", &[FailedCall, Shortage]),
-    ("log directory offline", &[FailedCall, Shortage]),
-    ("not shut down cleanly: its disk does not respond", &[SlowDisk, Leap]),
-    ("not shut down cleanly", &[FailedCall, Shortage]),
-    ("partition not served", &[FailedCall]),
-    ("records are missing or damaged", &[FailedCall]),
-    ("removing records from the object store", &[LostRelaxedRecords]),
-    ("the metadata log has failed", &[FailedCall, Shortage]),
-    ("truncating committed records", &[LostRelaxedRecords]),
-    ("two processes have fetched with the id", &[Twin]),
-];
 
 /// What tells whether a line has a cause.
 pub struct Judge {
@@ -93,38 +55,36 @@ pub(crate) fn set_judge(judge: Option<Judge>) {
 }
 
 impl Judge {
-    fn check(&self, line: &Line) -> Result<(), Violation> {
+    fn check(&self, cause: &str, line: &Line) -> Result<(), Violation> {
         let node = self.world.current_node().filter(|node| *node < self.nodes);
         let Some(node) = node else { return Ok(()) };
         if self.nemesis.struck().contains_key(&Class::Damage) || !self.budget.is_intact() {
             return Ok(());
         }
 
-        let row = EXPLAINED.iter().find(|(beginning, _)| line.message.starts_with(beginning));
-        let causes = row.map_or(&[][..], |(_, causes)| causes);
-        if causes.iter().any(|cause| self.has_met(node, *cause)) {
+        if self.has_met(node, cause) {
             return Ok(());
         }
 
         let name = self.world.name(node);
         let Line { message, fields } = line;
-        let evidence =
-            format!("{name} logs ERROR {message}{fields}\nwithout damage, or any of {causes:?}");
+        let evidence = format!("{name} logs ERROR {message}{fields}\nand no fault explains that");
         Err(Violation::new(Invariant::ErrorLinesHaveCause, evidence))
     }
 
-    fn has_met(&self, node: usize, cause: Cause) -> bool {
+    fn has_met(&self, node: usize, cause: &str) -> bool {
         let reasons = self.world.disk(node).reasons();
         match cause {
-            FailedCall => reasons.contains(&FailureReason::Error),
-            Shortage => reasons.iter().any(|reason| *reason != FailureReason::Error),
-            SlowDisk => self.has_struck(|fault| match fault {
-                Fault::Lasting { kind: Lasting::AllDisksSlow, .. } => true,
+            cause::FAILED_CALL => reasons.contains(&FailureReason::Error),
+            cause::FAILED_OR_REFUSED_CALL => !reasons.is_empty(),
+            cause::SLOW_DISK => self.has_struck(|fault| match fault {
+                // A leap of the clocks ends each timeout of that moment.
+                Fault::Lasting { kind: Lasting::AllDisksSlow, .. } | Fault::Leap { .. } => true,
                 _ => fault.class() == Class::SlowDisk && fault.node() == Some(node),
             }),
-            Leap => self.has_struck(|fault| matches!(fault, Fault::Leap { .. })),
-            Twin => self.has_struck(|fault| matches!(fault, Fault::Twin { .. })),
-            LostRelaxedRecords => self.may_lose_relaxed_records,
+            cause::LOST_RELAXED_RECORDS => self.may_lose_relaxed_records,
+            cause::TWIN => self.has_struck(|fault| matches!(fault, Fault::Twin { .. })),
+            _ => false,
         }
     }
 
@@ -145,7 +105,8 @@ impl<S: Subscriber> Layer<S> for ErrorLines {
 
         let mut line = Line::default();
         event.record(&mut line);
-        let verdict = JUDGE.with_borrow(|judge| judge.as_ref().map(|judge| judge.check(&line)));
+        let check = |judge: &Judge| judge.check(event.metadata().name(), &line);
+        let verdict = JUDGE.with_borrow(|judge| judge.as_ref().map(check));
         if let Some(Err(violation)) = verdict {
             violation.raise();
         }

@@ -18,9 +18,33 @@ macro_rules! log_target {
     }};
 }
 
+/// The faults that explain an ERROR line on a node without damaged data. A line names its own with
+/// `cause:`, which is not printed. The simulator fails a run that has the line and not the fault.
+#[doc(hidden)]
+pub mod cause {
+    /// A disk call of this process has failed.
+    pub const FAILED_CALL: &str = "failed call";
+    /// A disk call has failed, or has found no space or no file descriptors.
+    pub const FAILED_OR_REFUSED_CALL: &str = "failed or refused call";
+    pub const SLOW_DISK: &str = "slow disk";
+    /// A topic that does not sync each record has lost committed records with the power.
+    pub const LOST_RELAXED_RECORDS: &str = "lost relaxed records";
+    /// A second process runs with the id of a node.
+    pub const TWIN: &str = "twin";
+}
+
 /// Logs at a level. A line whose code has moved keeps its old target with `target:`.
 #[macro_export]
 macro_rules! event {
+    ($level:expr, cause: $cause:ident, target: $target:expr, $($fields:tt)+) => {
+        ::tracing::event!(
+            name: $crate::logging::cause::$cause, target: $target, $level, { $($fields)+ }
+        )
+    };
+    ($level:expr, cause: $cause:ident, $($fields:tt)+) => {{
+        const MODULE_TARGET: &str = $crate::log_target!();
+        $crate::event!($level, cause: $cause, target: MODULE_TARGET, $($fields)+)
+    }};
     ($level:expr, target: $target:expr, $($fields:tt)+) => {
         ::tracing::event!(target: $target, $level, { $($fields)+ })
     };

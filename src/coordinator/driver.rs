@@ -321,7 +321,8 @@ impl<S: StateMachine + Default, L: Log> Coordinator<S, L> {
                 *state = State::Ended;
             }
             Err(failure) => {
-                error!(topic, partition, error = %failure, "cannot load the coordinator");
+                error!(cause: FAILED_CALL, topic, partition, error = %failure,
+                    "cannot load the coordinator");
                 *state = State::Ended;
             }
         }

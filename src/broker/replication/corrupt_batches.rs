@@ -106,7 +106,8 @@ impl BatchRepair {
             Ok(None) => return self.on_settled(segment, 0, schedule),
             Err(error) => {
                 if schedule.on_failed(segment, 0, self.now()).is_log_due {
-                    error!(target: LOG_TARGET, %partition, %file, %error, "cannot verify a segment");
+                    error!(cause: FAILED_OR_REFUSED_CALL, target: LOG_TARGET,
+                        %partition, %file, %error, "cannot verify a segment");
                 }
                 return;
             }

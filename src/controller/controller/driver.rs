@@ -393,7 +393,7 @@ impl Controller {
                 Err(error) => break error.to_string().into(),
             }
         };
-        error!(%why, "controller stops");
+        error!(cause: FAILED_OR_REFUSED_CALL, %why, "controller stops");
         self.quorum.take_offline(&why);
         self.queue.close();
         let stopped = ControllerError::Stopped { why };

@@ -189,7 +189,8 @@ impl Partition {
         let (segment, next) = state.log.segment_of(from);
         if state.damage_reported.insert(segment) {
             let file = format!("{:020}.log", segment.0);
-            error!(log = %self, %segment, %next, %file, %error, "records are missing or damaged, and reads \
+            error!(cause: FAILED_CALL, log = %self, %segment, %next, %file, %error,
+                "records are missing or damaged, and reads \
                 of them are refused until they are repaired from another copy: without one, put the \
                 file back, or delete the records before the next one");
         }

@@ -292,7 +292,8 @@ impl Storage {
         if directory.flusher.on_error(&error, None) == Remedy::Wait {
             return CheckpointOutcome::DiskFull;
         }
-        error!(directory = %directory.files.path().display(), %error, "cannot write a checkpoint");
+        error!(cause: FAILED_CALL, directory = %directory.files.path().display(), %error,
+            "cannot write a checkpoint");
         CheckpointOutcome::Offline
     }
 

@@ -278,13 +278,15 @@ impl Storage {
             CleanError::Interrupted => self.env.on_interrupted(Work::Compaction),
             CleanError::Write(error) => {
                 if directory.flusher.on_error(error, None) == Remedy::Offline {
-                    error!(%partition, %error, "cannot write a compacted segment");
+                    error!(cause: FAILED_CALL, %partition, %error,
+                        "cannot write a compacted segment");
                 }
             }
             CleanError::Read(ReadError::Io(error)) if is_out_of_resources(error) => {}
             _ if partition.is_truncated_since(&dirty) => self.env.on_interrupted(Work::Compaction),
             CleanError::Read(ReadError::Io(error)) => {
-                error!(%partition, %error, "cannot read a log for its compaction");
+                error!(cause: FAILED_CALL, %partition, %error,
+                    "cannot read a log for its compaction");
                 pause = self.env.duration(Bound::CompactionRetry);
             }
             error => {

@@ -332,7 +332,7 @@ async fn rename_logs(directory: &LogDirectory, logs: &[Removal]) -> bool {
             Ok(path) => warn!(log = %name, renamed = %path.display(), "stray log renamed"),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
-                error!(log = %name, %error, "cannot delete a log");
+                error!(cause: FAILED_OR_REFUSED_CALL, log = %name, %error, "cannot delete a log");
                 is_complete = false;
             }
         }
@@ -341,7 +341,8 @@ async fn rename_logs(directory: &LogDirectory, logs: &[Removal]) -> bool {
         && let Err(error) = directory.sync_names().await
     {
         let path = directory.files.path().display();
-        error!(directory = %path, %error, "cannot make the deletion of logs durable");
+        error!(cause: FAILED_OR_REFUSED_CALL, directory = %path, %error,
+            "cannot make the deletion of logs durable");
         return false;
     }
     for (path, delay) in deleted {

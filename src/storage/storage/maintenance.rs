@@ -62,7 +62,8 @@ impl Storage {
     /// Takes all partitions of a directory offline when it fails, also the idle ones.
     async fn watch_directory(self: Arc<Self>, directory: Arc<LogDirectory>) {
         let Some(offline) = directory.flusher.ended().await else { return };
-        error!(%offline, "log directory offline, its partitions are not served");
+        error!(cause: FAILED_OR_REFUSED_CALL, %offline,
+            "log directory offline, its partitions are not served");
         for partition in self.partitions.in_directory(&directory) {
             partition.on_offline(&offline);
             self.report(Change::Role(&partition));

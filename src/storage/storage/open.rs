@@ -300,7 +300,8 @@ impl Storage {
                 ReplicaEvent::Postponed(Box::new(opening))
             }
             Err(open_error) => {
-                error!(topic = %topic.name, index, error = %open_error, "partition not served");
+                error!(cause: FAILED_CALL, topic = %topic.name, index, error = %open_error,
+                    "partition not served");
                 if let OpenError::Io { error, .. } = &open_error {
                     // A failed sync must not be repeated: it could succeed without writing the pages.
                     let error = io::Error::new(error.kind(), open_error.to_string());

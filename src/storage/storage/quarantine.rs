@@ -85,7 +85,8 @@ impl Storage {
                         self.env.probe(|| probe::Event::LogDeleted { topic, partition });
                     }
                 }
-                Err(error) => error!(log = %name, %error, "cannot rename a stray log"),
+                Err(error) => error!(cause: FAILED_OR_REFUSED_CALL, log = %name, %error,
+                    "cannot rename a stray log"),
             }
         }
         // If a power loss brought one back beside a new log in another directory, the next start could not choose.

@@ -112,7 +112,8 @@ impl Storage {
             done = work => Some(done),
             () = hangs, if self.directories.len() > 1 => {
                 let path = directory.files.path().display();
-                error!(directory = %path, "not shut down cleanly: its disk does not respond");
+                error!(cause: SLOW_DISK, directory = %path,
+                    "not shut down cleanly: its disk does not respond");
                 None
             }
         }
@@ -137,13 +138,13 @@ impl Storage {
         directory.record_metadata_offset(metadata_end).await;
         directory.sync_metadata_offset().await;
         if let Err(offline) = directory.flusher.close().await {
-            error!(%offline, "not shut down cleanly");
+            error!(cause: FAILED_OR_REFUSED_CALL, %offline, "not shut down cleanly");
             return;
         }
         if let Err(error) =
             lockout::unlock(directory, &self.directories, &self.metadata_dir()).await
         {
-            error!(%error, "not shut down cleanly");
+            error!(cause: FAILED_OR_REFUSED_CALL, %error, "not shut down cleanly");
             return;
         }
         let mut done = self.close_logs(directory, &self.partitions.in_directory(directory)).await;
@@ -153,7 +154,8 @@ impl Storage {
         if done != CheckpointOutcome::Written {
             // Acknowledged records are durable anyway.
             let path = directory.files.path().display();
-            error!(directory = %path, why = %done, "not shut down cleanly: the next start takes longer");
+            error!(cause: FAILED_OR_REFUSED_CALL, directory = %path, why = %done,
+                "not shut down cleanly: the next start takes longer");
             return;
         }
         // The next start must recover these, if it needs them.
@@ -172,7 +174,7 @@ impl Storage {
             {
                 continue;
             }
-            error!(%error, "not shut down cleanly");
+            error!(cause: FAILED_OR_REFUSED_CALL, %error, "not shut down cleanly");
             break;
         }
     }

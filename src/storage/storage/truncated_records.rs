@@ -43,11 +43,14 @@ impl Storage {
         };
         let (from, high_watermark) = (from.0, high_watermark.0);
         match copied {
-            Ok(()) => error!(%partition, from, high_watermark, kept_in = %stray.display(),
-            "truncating committed records that the leader lacks; a copy is kept"),
+            Ok(()) => {
+                error!(cause: LOST_RELAXED_RECORDS, %partition, from, high_watermark,
+                kept_in = %stray.display(),
+                "truncating committed records that the leader lacks; a copy is kept")
+            }
             Err(error) => {
                 directory.files.remove_log_later(stray, RemovalDelay::NONE);
-                error!(%partition, from, high_watermark, %error,
+                error!(cause: LOST_RELAXED_RECORDS, %partition, from, high_watermark, %error,
                 "truncating committed records that the leader lacks; no copy could be kept");
             }
         }

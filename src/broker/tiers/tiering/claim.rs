@@ -118,7 +118,8 @@ impl Tiering {
 
         if let Some(from) = cut_at {
             led.status().cut_off = log.config.is_tiered().then_some(from..end);
-            error!(target: LOG_TARGET, partition = %led.partition, %from, to = %end,
+            error!(cause: LOST_RELAXED_RECORDS, target: LOG_TARGET,
+                partition = %led.partition, %from, to = %end,
                 "removing records from the object store that the leader lacks");
         }
         let mut state = self.state();

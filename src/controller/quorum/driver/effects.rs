@@ -126,7 +126,7 @@ impl Shared {
 
     /// Stops this replica after an error. Tasks that wait for a commit get the error.
     pub(super) fn fail(&self, why: &str) {
-        error!(%why, "the metadata log has failed");
+        error!(cause: FAILED_OR_REFUSED_CALL, %why, "the metadata log has failed");
         self.flusher.take_offline(std::io::Error::other(why.to_owned()));
         let offline = self.flusher.offline().cloned();
         self.status.send_modify(|status| status.failed = offline);

@@ -37,6 +37,7 @@ impl Replica {
             && self.twin_warning.on_failure(now).is_some()
         {
             error!(
+                cause: TWIN,
                 node = voter.0,
                 "two processes have fetched with the id of this controller: stop one. Neither \
                 counts for a majority before the next election"
