@@ -50,7 +50,6 @@ mod batches;
 mod cleaning;
 mod committed_log;
 mod compacted_logs;
-mod compaction_progress;
 mod contents;
 mod damaged_replicas;
 mod deleted_records;
@@ -154,7 +153,6 @@ impl StateChecker {
             first_values: plan.first_values.clone(),
             voters: plan.controllers().cold_collect(),
             nodes: plan.nodes.len(),
-            compacted: CompactedLogs::of(plan),
             stored: plan.store.as_ref().map(|_| StoredLogs::default()),
             ..State::default()
         };

@@ -193,8 +193,6 @@ invariants! {
     CompactedLogKeepsMeaning "I47"
         "on every replica a reader of committed records finds the latest value of each key, and nothing \
          that was aborted or deleted",
-    CompactionMakesProgress "I80"
-        "while clients write, every log that is worth cleaning gets its turn",
     BackgroundWorkDone "I71"
         "an idle cluster finishes its checkpoints, snapshots and compactions, and removes what is deleted",
     CommitsWithoutDelay "I60"
@@ -316,7 +314,6 @@ impl Invariant {
                 | Invariant::EveryPartyAdvances
                 | Invariant::ProgressDuringFault
                 | Invariant::TransactionsEnd
-                | Invariant::CompactionMakesProgress
                 | Invariant::BackgroundWorkDone
                 | Invariant::DeadBrokerFenced
                 | Invariant::DueStateExpires

@@ -73,8 +73,6 @@ struct StoreState {
     faults: Vec<StoreFault>,
     /// No change is on its way after this time.
     landed_at: Duration,
-    /// For each host, when the last of its slow calls is answered.
-    slow_until: BTreeMap<usize, Duration>,
     prng: Prng,
     /// Until the observer has seen it.
     change: Option<Change>,
@@ -99,7 +97,6 @@ impl SimStore {
             listed,
             faults,
             landed_at,
-            slow_until: BTreeMap::new(),
             change,
             prng: Prng::stream(seed, Subsystem::Store, 0, 0),
         };
@@ -139,11 +136,6 @@ impl SimStore {
 
     pub fn landed_at(&self) -> Duration {
         self.state().landed_at
-    }
-
-    /// When the last slow call of `node` is answered; in the future while one is under way.
-    pub fn slow_until(&self, node: usize) -> Duration {
-        self.state().slow_until.get(&node).copied().unwrap_or_default()
     }
 
     fn apply<T>(&self, effect: impl FnOnce(&mut StoreState) -> T) -> T {
@@ -201,7 +193,7 @@ impl StoreClient {
             format!("{}/{key}", self.url),
             self.store.scheduler.now(),
         );
-        let StoreState { faults, prng, landed_at, slow_until, .. } = &mut *self.store.state();
+        let StoreState { faults, prng, landed_at, .. } = &mut *self.store.state();
         let applies = |it: &&StoreFault| {
             (it.at_ms..it.at_ms + it.ms).contains(&(now.as_millis() as u64))
                 && it.node.is_none_or(|it| it == node)
@@ -214,11 +206,6 @@ impl StoreClient {
             .filter(|kind| *kind != Full || verb == "PUT");
         let [there, back] = [LandsLate, Slow]
             .map(|slow| prng.log_duration(if fault == Some(slow) { DELAY } else { LATENCY }));
-        if fault == Some(Slow) {
-            let until = slow_until.entry(node).or_default();
-            *until = (now + there + back).max(*until);
-        }
-
         let (done, result) = oneshot::channel();
         if !matches!(fault, Some(Silent | SlowDown | ExpiredCredentials | Full)) {
             *landed_at = (now + there).max(*landed_at);

@@ -110,14 +110,6 @@ impl Contents {
         self.may_be_missed_end = self.end;
     }
 
-    /// The last stable offset at this high watermark. `None` if that is unknown.
-    pub fn stable_end(&self, high_watermark: Offset) -> Option<Offset> {
-        let ended_later = self.transactions.iter().rev().take_while(|it| it.end >= high_watermark);
-        let open = self.open.values().map(|open| open.batches[0]);
-        let stable_end = ended_later.map(|it| it.start).chain(open).fold(high_watermark, Ord::min);
-        (!self.is_incomplete && high_watermark <= self.end).then_some(stable_end)
-    }
-
     /// Reads the `batches` of a replica as a consumer does that gets `aborted` with them. The replica must be
     /// complete and committed in `span`, and have each key once below `cleaned_end`. An error is the evidence.
     pub fn check(
@@ -274,11 +266,5 @@ mod tests {
     fn a_replaced_value_in_the_cleaned_part_is_caught() {
         let check = |end| contents().check(&log(), &[ABORTED], Offset(0)..Offset(7), Offset(end));
         assert!(check(2).is_ok() && check(3).is_err());
-    }
-
-    #[test]
-    fn the_stable_end_is_the_start_of_the_first_open_transaction() {
-        let ends = [3, 4, 5, 6, 7, 8].map(|at| contents().stable_end(Offset(at)).map(|it| it.0));
-        assert_eq!(ends, [Some(3), Some(3), Some(5), Some(5), Some(7), None]);
     }
 }
