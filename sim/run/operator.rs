@@ -15,6 +15,7 @@ use std::time::Duration;
 use ottla::directory::reserve::FILE_PREFIX;
 use ottla::env::probe::Event;
 use ottla::metadata::image::MetadataImage;
+use ottla::types::{TopicId, TopicIdPartition};
 
 use crate::disk::faults::FailureReason;
 use crate::disk::power_loss::SurvivingWrites;
@@ -71,6 +72,8 @@ struct BrokerState {
     /// The process that did not serve a log, by its incarnation.
     log_refused_by: Option<u64>,
     stop_requested: Option<StopRequest>,
+    /// The logs that the latest process has opened.
+    opened: BTreeSet<TopicIdPartition>,
     /// All that it kept may be gone.
     data_lost: bool,
     is_registered: bool,
@@ -134,8 +137,15 @@ impl Operator {
         self.unexpected_stop.lock().unwrap().clone()
     }
 
-    /// A process of `broker` ended by itself.
-    pub fn on_exit(&self, world: &World, seed: u64, broker: usize, exit: &Result<(), String>) {
+    /// A process of `broker` ended by itself. `image` is the committed metadata.
+    pub fn on_exit(
+        &self,
+        world: &World,
+        seed: u64,
+        broker: usize,
+        exit: &Result<(), String>,
+        image: &MetadataImage,
+    ) {
         let reasons = world.disk(broker).reasons();
         let damaged = self.has_lost_data(broker);
         if exit.is_ok()
@@ -147,7 +157,10 @@ impl Operator {
             let is_excused = !reasons.is_empty() || damaged || refused || has_leaped;
             let should_be_clean = world.is_serving(broker) && !is_excused;
             if should_be_clean && !is_clean(world, broker) {
-                let why = format!("{} stopped in order, and not cleanly", world.name(broker));
+                let name = world.name(broker);
+                let unopened = self.unopened_logs(broker, image);
+                let why =
+                    format!("{name} stopped in order, and not cleanly. Unopened logs: {unopened}");
                 self.unexpected_stop.lock().unwrap().get_or_insert(why);
             }
             start_later(world, broker, &request.restart);
@@ -192,6 +205,9 @@ impl Operator {
     /// the broker is started again.
     pub fn on_probe(&self, world: &World, seed: u64, node: usize, event: &Event) {
         let what = match event {
+            Event::LogOpened { topic, partition, .. } => {
+                return self.on_log_opened(node, (*topic, *partition));
+            }
             Event::DirectoryOffline { directory } => format!("takes {directory} offline"),
             Event::LogNotOpened { topic, partition, why, .. } => {
                 format!("does not serve {topic}-{partition}: {why}")
@@ -208,6 +224,34 @@ impl Operator {
             // With one directory only the process ends by itself.
             self.restart(world, seed, node);
         }
+    }
+
+    fn on_log_opened(&self, broker: usize, log: TopicIdPartition) {
+        let brokers = &mut *self.brokers.lock().unwrap();
+        let opened = &mut brokers.entry(broker).or_default().opened;
+
+        // Each process opens the metadata log first.
+        if log.0 == TopicId::METADATA {
+            opened.clear();
+        }
+        opened.insert(log);
+    }
+
+    /// Names the replicas of `broker` that its latest process has not opened.
+    fn unopened_logs(&self, broker: usize, image: &MetadataImage) -> String {
+        let brokers = &mut *self.brokers.lock().unwrap();
+        let opened = &brokers.entry(broker).or_default().opened;
+
+        let mut names = Vec::new();
+        for topic in image.topics.values() {
+            for (&index, partition) in topic.partitions.iter() {
+                let is_here = partition.replicas.contains(&id_of(broker));
+                if is_here && !opened.contains(&(topic.id, index)) {
+                    names.push(format!("{}-{index}", topic.name));
+                }
+            }
+        }
+        if names.is_empty() { "none".to_owned() } else { names.join(", ") }
     }
 
     /// What to do next, if this process was asked to stop.

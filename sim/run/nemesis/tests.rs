@@ -167,7 +167,7 @@ fn run(seed: u64, nodes: usize, syncs: bool) -> (Option<String>, u64) {
         let operator = Arc::new(Operator::default());
         let restarting = operator.clone();
         world.set_exit_hook(Arc::new(move |world, node, exit| {
-            restarting.on_exit(world, seed, node, exit);
+            restarting.on_exit(world, seed, node, exit, &Default::default());
         }));
         for (node, planned) in plan.nodes.iter().enumerate() {
             world.add_node(&format!("node-{node}"), &planned.hardware, replica(syncs));

@@ -65,10 +65,11 @@ impl Observers {
         }
 
         let operator = observers.operator.clone();
+        let checker = observers.checker.clone();
         let plan = plan.clone();
         world.set_exit_hook(Arc::new(move |world, node, exit| {
             if node < plan.nodes.len() {
-                operator.on_exit(world, plan.seed, node, exit);
+                operator.on_exit(world, plan.seed, node, exit, &checker.image());
             }
         }));
         observers

@@ -8,9 +8,10 @@ use std::process::Command;
 use ottla_weaver::weave::VARIABLE;
 use serde::Serialize;
 
+use crate::invariants::Kind;
 use crate::plan::Plan;
 use crate::plan::features::Feature;
-use crate::run::Report;
+use crate::run::{Failure, Report};
 use crate::{history, report};
 
 /// Below the current directory.
@@ -131,6 +132,8 @@ pub fn headline(report: &Report) -> String {
         None => "ok".to_string(),
         // A plan that was made small often has no producer any more.
         Some(failure) if failure.is_vacuous() => format!("ok, {}", failure.evidence),
+        // A broker that gave up has the exit code of a panic, although nothing has panicked.
+        Some(Failure { kind: Kind::Panic, invariant: Some(_), .. }) => "FAILED (Stop)".to_string(),
         Some(failure) => format!("FAILED ({:?})", failure.kind),
     };
     format!(
@@ -170,8 +173,6 @@ pub fn failure_text(report: &Report, command: &str, dir: &Path) -> String {
 mod tests {
     use super::*;
     use crate::invariants::Invariant;
-    use crate::invariants::Kind;
-    use crate::run::Failure;
 
     const FILE: &str = "target/x/plan.json";
 
@@ -196,6 +197,18 @@ mod tests {
         assert_eq!(command(&shorter), format!("cargo sim replay --plan {FILE}"));
         let other = Plan { faults: vec![], producers: vec![], ..plan };
         assert_eq!(command(&other), format!("cargo sim replay --plan {FILE}"));
+    }
+
+    #[test]
+    fn only_a_panic_is_called_one() {
+        let headline_of = |invariant| {
+            let failure =
+                Failure { kind: Kind::Panic, invariant, evidence: String::new(), events: vec![] };
+            headline(&Report { failure: Some(failure), ..Report::default() })
+        };
+
+        assert!(headline_of(None).contains("FAILED (Panic)"));
+        assert!(headline_of(Some(Invariant::NoFailureWithoutCause)).contains("FAILED (Stop)"));
     }
 
     #[test]
