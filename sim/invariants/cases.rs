@@ -62,6 +62,9 @@ rules! {
     QuotaPause,
 }
 
+/// In the coverage of a run, this stands before the name of a rule that has excused a case.
+const EXCUSED: &str = "excused: ";
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cases(BTreeMap<Rule, Count>);
 
@@ -89,10 +92,15 @@ impl Cases {
             let Count { judged, excused } = self.of(rule);
             *coverage.entry(format!("judged: {rule:?}")).or_default() += judged;
             if excused > 0 {
-                *coverage.entry(format!("excused: {rule:?}")).or_default() += excused;
+                *coverage.entry(format!("{EXCUSED}{rule:?}")).or_default() += excused;
             }
         }
     }
+}
+
+/// A rule that has excused a case in the run with this coverage.
+pub fn first_excused(coverage: &BTreeMap<String, u64>) -> Option<&str> {
+    coverage.keys().find_map(|name| name.strip_prefix(EXCUSED))
 }
 
 /// One line about the coverage of several runs.
@@ -100,7 +108,7 @@ pub fn describe<'a>(runs: impl Iterator<Item = &'a BTreeMap<String, u64>> + Clon
     let sum = |name: String| runs.clone().filter_map(|run| run.get(&name)).sum::<u64>();
     let counts = RULES.iter().map(|rule| {
         let judged = sum(format!("judged: {rule:?}"));
-        let excused = sum(format!("excused: {rule:?}"));
+        let excused = sum(format!("{EXCUSED}{rule:?}"));
         format!("{rule:?} {judged}/{excused}")
     });
     format!("judged/excused in clusters with faults: {}", counts.collect::<Vec<_>>().join(", "))
@@ -120,6 +128,7 @@ mod tests {
         cases.add_to(&mut coverage);
         assert_eq!([coverage["judged: LogStart"], coverage["judged: OutOfRange"]], [0, 1]);
         assert!(!coverage.contains_key("excused: OutOfRange"));
+        assert_eq!(first_excused(&coverage), Some("LogStart"));
         assert!(describe([&coverage; 2].into_iter()).contains("LogStart 0/2"));
     }
 }

@@ -24,6 +24,7 @@ mod calm;
 mod cleanup;
 mod clients;
 mod faults;
+pub mod gate;
 pub mod interruptions;
 mod lasting;
 mod limits;
@@ -294,6 +295,7 @@ impl Plan {
             lasts_ms,
             wanted: BTreeSet::new(),
             is_small: false,
+            is_gate: false,
             focus: None,
             nodes: [first].into_iter().chain(others).collect(),
             options,

@@ -167,6 +167,9 @@ pub struct Plan {
     /// It was drawn as a small world, which has only the wanted features.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_small: bool,
+    /// It is a world of the gate (`plan/draw/gate.rs`), so the run fails if a check uses an excuse.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_gate: bool,
     /// The subsystem of a tiny world, which counts as a small one, too. A run does not read this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub focus: Option<features::Focus>,

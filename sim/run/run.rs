@@ -3,7 +3,6 @@
 //! The run has a thread of its own, so that nothing the process did before can leak into it, and a
 //! process of its own, because two runs in one process are not the same run (tokio keeps counters).
 
-use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -15,6 +14,10 @@ use ottla::types::TopicId;
 use ottla::types::cold::ColdCollect;
 use serde::{Deserialize, Serialize};
 
+pub use self::failure::Failure;
+use self::failure::{
+    VACUOUS, excuse_in_gate, failure, panic_failure, record_first_panic, violation_failure,
+};
 use self::hooks::Observers;
 use crate::broker;
 use crate::budget::Budget;
@@ -25,7 +28,6 @@ use crate::check::mirror::MirrorChecker;
 use crate::check::state::StateChecker;
 use crate::coverage;
 use crate::deadline::Deadline;
-use crate::disk::bulk::Overtaken;
 use crate::disk::{NodeDisk, files_below};
 use crate::drills;
 use crate::drills::tally::Tally;
@@ -48,10 +50,11 @@ use crate::trace;
 use crate::traffic::Traffic;
 use crate::workload::transact::copies;
 use crate::workload::{self, Role, Workload};
-use crate::world::{ClientPanic, Hardware, Kill, Running, World, client_program};
+use crate::world::{Hardware, Kill, Running, World, client_program};
 
 mod calm_stretch;
 mod damaged_objects;
+mod failure;
 mod history_watch;
 mod hooks;
 mod last_resort;
@@ -78,24 +81,6 @@ const TRANSACTION_TOPIC: &str = "__transaction_state";
 
 const STACK_BYTES: usize = 16 << 20;
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Failure {
-    pub kind: Kind,
-    pub invariant: Option<Invariant>,
-    pub evidence: String,
-    /// The last of what happened, oldest first.
-    pub events: Vec<String>,
-}
-
-const VACUOUS: &str = "a vacuous run";
-
-impl Failure {
-    /// Nothing was wrong, but nothing was proved.
-    pub fn is_vacuous(&self) -> bool {
-        self.kind == Kind::Harness && self.evidence.starts_with(VACUOUS)
-    }
-}
-
 impl Report {
     /// Something was wrong. A run that proved nothing is none of these: a batch counts them.
     pub fn is_bad(&self) -> bool {
@@ -115,6 +100,9 @@ pub struct Report {
     /// Of its process, as the parent has measured it.
     #[serde(skip)]
     pub cpu_ms: u64,
+    /// The parent has run the seed's plan without the checks of hygiene.
+    #[serde(skip)]
+    pub lacks_hygiene: bool,
     pub acknowledged: u64,
     pub unknown: u64,
     pub refused: u64,
@@ -221,6 +209,7 @@ fn run_on_this_thread(plan: Plan, kept_max: usize, until: Option<Duration>) -> R
         summary.cases.add_to(&mut coverage);
         workload.iter().for_each(|workload| workload.cases().add_to(&mut coverage));
     }
+    let failure = failure.or_else(|| excuse_in_gate(&plan, &coverage));
     let mut drills = remains.drills.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).clone();
     if failure.as_ref().is_none_or(Failure::is_vacuous) {
         drills.skip_remaining(&plan);
@@ -232,6 +221,7 @@ fn run_on_this_thread(plan: Plan, kept_max: usize, until: Option<Duration>) -> R
         events: world.trace.events(),
         simulated_ms: world.scheduler.now().as_millis() as u64,
         cpu_ms: 0,
+        lacks_hygiene: false,
         acknowledged: summary.acknowledged,
         unknown: summary.unknown,
         refused: summary.refused,
@@ -739,58 +729,4 @@ fn check_not_vacuous(
         return Ok(());
     };
     Err(failure(Kind::Harness, None, format!("{VACUOUS}: {lacks}")))
-}
-
-fn failure(kind: Kind, invariant: Option<Invariant>, evidence: String) -> Failure {
-    Failure { kind, invariant, evidence, events: vec![] }
-}
-
-fn violation_failure(violation: Violation) -> Failure {
-    let Violation { invariant, evidence } = violation;
-    let kind = if invariant.is_liveness() { Kind::Liveness } else { Kind::Safety };
-    failure(kind, Some(invariant), evidence)
-}
-
-fn panic_failure(payload: Box<dyn Any + Send>, panic: &str) -> Failure {
-    if let Some(Overtaken { evidence }) = payload.downcast_ref() {
-        return violation_failure(Violation::new(Invariant::BulkWorkInOrder, evidence.clone()));
-    }
-
-    let is_of_client = payload.is::<ClientPanic>();
-    let payload = payload.downcast::<ClientPanic>().map_or_else(|other| other, |client| client.0);
-    match payload.downcast::<Violation>() {
-        Ok(violation) => violation_failure(*violation),
-        Err(_) if is_of_client => {
-            failure(Kind::Harness, None, format!("{panic}\nin a simulated client"))
-        }
-        Err(_) if panic.contains("panicked at sim/") => {
-            failure(Kind::Harness, None, panic.to_string())
-        }
-        Err(_) => failure(Kind::Panic, None, panic.to_string()),
-    }
-}
-
-/// Records the first panic. Later ones come from the clean-up.
-fn record_first_panic(to: Arc<Mutex<String>>) {
-    std::panic::set_hook(Box::new(move |info| {
-        let mut kept = to.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-        if kept.is_empty() {
-            *kept = info.to_string();
-        }
-    }));
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_panic_in_the_library_is_judged_by_its_host() {
-        let kind = |payload| panic_failure(payload, "panicked at src/protocol.rs:1:2").kind;
-        let lost = Violation::new(Invariant::AcknowledgedNeverLost, String::new());
-
-        assert_eq!(kind(Box::new("empty")), Kind::Panic);
-        assert_eq!(kind(Box::new(ClientPanic(Box::new("empty")))), Kind::Harness);
-        assert_eq!(kind(Box::new(ClientPanic(Box::new(lost)))), Kind::Safety);
-    }
 }

@@ -17,6 +17,7 @@ pub mod determinism;
 pub mod drill;
 pub mod fields;
 pub mod files;
+pub mod findings;
 pub mod judge;
 pub mod night;
 pub mod process;

@@ -251,7 +251,7 @@ fn number(key: &str, value: &str) -> Result<u64, String> {
 }
 
 /// The invariant that fired, or what else ended the run.
-fn name_of(failure: &Failure) -> String {
+pub fn name_of(failure: &Failure) -> String {
     match failure.invariant {
         Some(invariant) => format!("{invariant:?}"),
         None => format!("{:?}", failure.kind).to_lowercase(),

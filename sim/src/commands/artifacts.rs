@@ -58,6 +58,7 @@ fn command_output(program: &str, arguments: &[&str]) -> String {
 /// Where the remains of a plan's run go.
 pub fn dir_of(plan: &Plan) -> PathBuf {
     let kind = match (drawn_by(plan).is_some(), plan.canary) {
+        (true, false) if plan.is_gate => "gate",
         (true, false) => "seed",
         (true, true) => "canary",
         (false, _) => "plan",
@@ -68,6 +69,9 @@ pub fn dir_of(plan: &Plan) -> PathBuf {
 /// The arguments that draw this plan, if it was drawn.
 fn drawn_by(plan: &Plan) -> Option<String> {
     let Plan { seed, lasts_ms, canary, .. } = *plan;
+    if plan.is_gate {
+        return (Plan::draw_gate(seed) == *plan).then(|| format!("{seed} --gate"));
+    }
     if plan.has_no_budget && !plan.is_small {
         let is_drawn =
             lasts_ms.is_multiple_of(1000) && Plan::draw_without_budget(seed, lasts_ms) == *plan;
@@ -191,6 +195,7 @@ mod tests {
         assert_eq!(command(&larger), "cargo sim replay 17 --time 60 --nodes 7");
         let tiered = Plan::draw_with(16, 60_000, None, &[Feature::Queues, Feature::Tiers]);
         assert_eq!(command(&tiered), "cargo sim replay 16 --time 60 --with tiers,queues");
+        assert_eq!(command(&Plan::draw_gate(17)), "cargo sim replay 17 --gate");
         let canary = Plan { canary: true, ..plan.clone() };
         assert_eq!(command(&canary), "cargo sim replay 17 --time 90 --canary");
         let shorter = Plan { lasts_ms: 12_345, ..plan.clone() };

@@ -21,6 +21,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use clap::Args;
 
 use crate::plan::Plan;
+use crate::plan::draw::gate;
 use crate::plan::draw::stories::STORY_MS;
 use crate::plan::features::Feature;
 use crate::run::Report;
@@ -49,6 +50,9 @@ pub struct Arguments {
     /// Only plans whose faults may destroy every copy; they are checked for safety alone
     #[arg(long, conflicts_with_all = ["nodes", "with"])]
     pub no_budget: bool,
+    /// Only worlds of the gate: the core under failovers, and no excuse for any check
+    #[arg(long, conflicts_with_all = ["time", "nodes", "with", "no_budget"])]
+    pub gate: bool,
     /// Processes at once
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..))]
     pub jobs: u64,
@@ -68,17 +72,29 @@ pub enum Mix {
     Narrowed,
     /// Its plans have few kinds of clients and faults.
     WithoutBudget,
+    Gate,
 }
 
 impl Arguments {
     pub fn plan(&self, seed: u64) -> Plan {
+        if self.gate {
+            return Plan::draw_gate(seed);
+        }
         if self.no_budget {
             return Plan::draw_without_budget(seed, self.time * 1000);
         }
         Plan::draw_with(seed, self.time * 1000, self.nodes.map(usize::from), &self.with)
     }
 
+    /// The simulated seconds of faults that a seed has at most.
+    pub fn seconds(&self) -> u64 {
+        if self.gate { gate::LASTS_MS.div_ceil(1000) } else { self.time }
+    }
+
     pub fn mix(&self) -> Mix {
+        if self.gate {
+            return Mix::Gate;
+        }
         if self.no_budget {
             return Mix::WithoutBudget;
         }
@@ -101,7 +117,8 @@ impl Batch {
     pub fn over(arguments: &Arguments, each: impl Fn(u64) -> Report + Sync) -> Batch {
         let first_seed = arguments.seed.unwrap_or_else(draw_seed);
         let end = first_seed.saturating_add(arguments.seeds);
-        eprintln!("seeds {first_seed} to {} of {} simulated seconds each", end - 1, arguments.time);
+        let seconds = arguments.seconds();
+        eprintln!("seeds {first_seed} to {} of {seconds} simulated seconds each", end - 1);
         let work = Work {
             next: AtomicU64::new(first_seed),
             end,

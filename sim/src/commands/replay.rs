@@ -49,6 +49,9 @@ pub struct PlanSource {
     /// The plan that `run --no-budget` draws
     #[arg(long, conflicts_with_all = ["nodes", "with", "canary", "plan"])]
     no_budget: bool,
+    /// The plan that `run --gate` draws
+    #[arg(long, conflicts_with_all = ["time", "nodes", "with", "canary", "no_budget", "plan"])]
+    gate: bool,
     /// This plan instead of a seed's own
     #[arg(long, conflicts_with_all = ["seed", "time", "nodes", "with", "canary"])]
     plan: Option<PathBuf>,
@@ -58,6 +61,7 @@ impl PlanSource {
     pub fn plan(&self) -> Result<Plan, String> {
         match (&self.plan, self.seed) {
             (Some(path), _) => process::read(path),
+            (None, Some(seed)) if self.gate => Ok(Plan::draw_gate(seed)),
             (None, Some(seed)) if self.no_budget => {
                 Ok(Plan::draw_without_budget(seed, self.time * 1000))
             }

@@ -1,49 +1,123 @@
 //! Many seeds, each in a process of its own.
 
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+
 use super::batch::{self, Batch};
+use super::findings::{self, Verdicts};
 use super::summary::{self, Summary};
-use super::{artifacts, process};
+use super::{artifacts, complain, process};
 use crate::invariants::{Kind, cases};
+use crate::plan::Plan;
 use crate::run::Report;
 
-pub type Arguments = batch::Arguments;
+#[derive(Args)]
+pub struct Arguments {
+    #[command(flatten)]
+    batch: batch::Arguments,
+    /// Fail only if a record is lost or doubled, or if one kind of failure repeats. Add the other
+    /// failures to this file, and go on after each
+    #[arg(long, value_name = "FILE", conflicts_with = "gate")]
+    findings: Option<PathBuf>,
+}
 
-pub fn run(arguments: &Arguments) -> i32 {
+pub fn run(Arguments { batch: arguments, findings: findings_file }: &Arguments) -> i32 {
+    let keep_going = arguments.keep_going || findings_file.is_some();
+    let arguments = &batch::Arguments { keep_going, ..arguments.clone() };
     let batch = Batch::over(arguments, |seed| {
         let plan = arguments.plan(seed);
-        process::run(&plan, Some(&artifacts::dir_of(&plan)), process::limit_of(&plan))
+        let report = run_plan(&plan);
+        if findings_file.is_none() {
+            return report;
+        }
+        findings::look_behind(report, &plan, run_plan)
     });
+
     // A batch that a failure has cut short is read for that failure.
-    if arguments.keep_going || !batch.reports.iter().any(Report::is_bad) {
+    if keep_going || !batch.reports.iter().any(Report::is_bad) {
         print_statistics(&batch, arguments);
     }
     println!("{}", batch.line());
-    let never_reached = summary::never_reached(&batch.reports, arguments.mix());
-    if !never_reached.is_empty() {
-        println!("a vacuous batch, which never reached: {}", never_reached.join(", "));
+    let is_vacuous = report_vacuity(&batch, arguments);
+
+    for report in batch.reports.iter().filter(|report| report.is_bad()) {
+        let plan = plan_of(report, arguments);
+        let dir = artifacts::dir_of(&plan);
+        println!("{}", artifacts::failure_text(report, &replay_command(&plan), &dir));
     }
-    let overdone = vacuous_runs(&batch.reports);
-    if overdone > 0 {
-        println!("{overdone} runs with so many faults that nothing was acknowledged or read");
-    }
-    let is_vacuous = !never_reached.is_empty() || is_overdone(overdone, batch.reports.len());
-    let exit_code = exit_code(&batch.reports, is_vacuous);
+
+    let exit_code = match findings_file {
+        None => exit_code(&batch.reports, is_vacuous),
+        Some(path) => match keep_findings(path, &batch, arguments) {
+            Ok(blocking) => exit_code(&blocking, is_vacuous),
+            Err(error) => complain(&error),
+        },
+    };
     if let Some(path) = &arguments.json
         && let Err(error) = Summary::of(&batch, arguments, exit_code).write(path)
     {
         eprintln!("{} is not written: {error}", path.display());
     }
-    for report in batch.reports.iter().filter(|report| report.is_bad()) {
-        let plan = arguments.plan(report.seed);
-        let dir = artifacts::dir_of(&plan);
-        let command = artifacts::replay_command(&plan, &dir.join(artifacts::PLAN_FILE));
-        println!("{}", artifacts::failure_text(report, &command, &dir));
-    }
     exit_code
 }
 
-fn print_statistics(batch: &Batch, arguments: &Arguments) {
+fn run_plan(plan: &Plan) -> Report {
+    process::run(plan, Some(&artifacts::dir_of(plan)), process::limit_of(plan))
+}
+
+/// The plan whose run gave the report.
+pub fn plan_of(report: &Report, arguments: &batch::Arguments) -> Plan {
+    let plan = arguments.plan(report.seed);
+    if report.lacks_hygiene { plan.without_hygiene() } else { plan }
+}
+
+fn replay_command(plan: &Plan) -> String {
+    artifacts::replay_command(plan, &artifacts::dir_of(plan).join(artifacts::PLAN_FILE))
+}
+
+/// Prints what the batch has left out, and returns whether that is too much.
+fn report_vacuity(batch: &Batch, arguments: &batch::Arguments) -> bool {
+    let never_reached = summary::never_reached(&batch.reports, arguments.mix());
+    if !never_reached.is_empty() {
+        println!("a vacuous batch, which never reached: {}", never_reached.join(", "));
+    }
+
+    let overdone = vacuous_runs(&batch.reports);
+    if overdone > 0 {
+        println!("{overdone} runs with so many faults that nothing was acknowledged or read");
+    }
+    !never_reached.is_empty() || is_overdone(overdone, batch.reports.len())
+}
+
+/// Writes the findings to the file, and returns the failures that block.
+fn keep_findings(
+    path: &Path,
+    batch: &Batch,
+    arguments: &batch::Arguments,
+) -> Result<Vec<Report>, String> {
+    let Verdicts { blocking, findings } = Verdicts::of(&batch.reports);
+    for report in &findings {
+        findings::record(path, report, &replay_command(&plan_of(report, arguments)))
+            .map_err(|error| format!("{} takes no finding: {error}", path.display()))?;
+    }
+
+    let seeds = |reports: &[&Report]| Vec::from_iter(reports.iter().map(|report| report.seed));
+    println!("seeds that block: {:?}", seeds(&blocking));
+    println!("findings, which are in {}: {:?}", path.display(), seeds(&findings));
+    Ok(blocking.into_iter().cloned().collect())
+}
+
+fn print_statistics(batch: &Batch, arguments: &batch::Arguments) {
     println!("reached: {}", summary::milestones(&batch.reports));
+    if arguments.gate {
+        let cpu_ms: u64 = batch.reports.iter().map(|report| report.cpu_ms).sum();
+        return println!(
+            "a run took {} ms of CPU time",
+            cpu_ms / batch.reports.len().max(1) as u64
+        );
+    }
+
     let not_taken = summary::branches_not_taken(&batch.reports);
     if !not_taken.is_empty() {
         println!("branches that no run took: {}", not_taken.join(", "));

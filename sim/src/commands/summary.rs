@@ -21,6 +21,7 @@ use crate::triggers::Milestone;
 
 /// Fewer seeds may well leave something out. Small worlds do not count: they lack most clients.
 const SEEDS_THAT_REACH_ALL: usize = 300;
+const GATE_SEEDS_THAT_REACH_ALL: usize = 50;
 /// Some branches of long work are taken only by a part of the plans that aim at them.
 const SEEDS_THAT_TAKE_ALL_BRANCHES: usize = 50 * INTERRUPTED_EVERY as usize;
 
@@ -66,7 +67,7 @@ impl<'a> Summary<'a> {
         Summary {
             batch: batch.first_seed,
             seeds: batch.reports.len() as u64,
-            time_s: arguments.time,
+            time_s: arguments.seconds(),
             took_ms: batch.took.as_millis() as u64,
             simulated_ms: batch.simulated_ms(),
             exit_code,
@@ -86,7 +87,7 @@ fn run<'a>(report: &'a Report, arguments: &Arguments) -> Run<'a> {
     let Report { seed, hash, events, simulated_ms, acknowledged, unknown, refused, .. } = *report;
     let failure = report.failure.as_ref();
     let kept = failure.map(|_| {
-        let plan = arguments.plan(seed);
+        let plan = super::run::plan_of(report, arguments);
         let file = artifacts::dir_of(&plan).join(artifacts::PLAN_FILE);
         (artifacts::replay_command(&plan, &file), file)
     });
@@ -114,9 +115,24 @@ fn run<'a>(report: &'a Report, arguments: &Arguments) -> Run<'a> {
 /// Classes of faults and kinds of work that no run of a large batch came to: it tested less than it
 /// seems. A run that failed came to nothing more, so that a batch is judged when all are sound.
 pub fn never_reached(reports: &[Report], mix: Mix) -> Vec<String> {
+    if mix == Mix::Gate {
+        return never_reached_in_gate(reports);
+    }
+
     let mut totals = CoverageTotals::default();
     reports.iter().for_each(|report| totals.add(report));
     totals.never_reached(mix)
+}
+
+/// The gate is there for failovers, so a batch without them has proved nothing.
+fn never_reached_in_gate(reports: &[Report]) -> Vec<String> {
+    let is_missed = |name: &String| {
+        let lacks = |report: &Report| report.coverage.get(name).is_none_or(|count| *count == 0);
+        reports.len() >= GATE_SEEDS_THAT_REACH_ALL && reports.iter().all(lacks)
+    };
+
+    let wanted = [Milestone::ReplicaTruncated, Milestone::LeaderChanged, Milestone::IsrGrown];
+    wanted.iter().map(|milestone| milestone.name()).filter(is_missed).collect()
 }
 
 /// The faults and the coverage of many runs. Its size does not grow with their number.
@@ -259,6 +275,17 @@ mod tests {
         reports[1].coverage.insert(branch.clone(), 1);
         assert_eq!(never_reached(&reports, Mix::Whole), ["deleted"]);
         assert!(!branches_not_taken(&reports).contains(&branch));
+    }
+
+    #[test]
+    fn a_gate_in_which_no_replica_truncates_is_vacuous() {
+        let mut reports = vec![full(); GATE_SEEDS_THAT_REACH_ALL];
+        for milestone in [Milestone::LeaderChanged, Milestone::IsrGrown] {
+            reports[0].coverage.insert(milestone.name(), 1);
+        }
+
+        assert_eq!(never_reached(&reports, Mix::Gate), [Milestone::ReplicaTruncated.name()]);
+        assert!(never_reached(&reports[1..], Mix::Gate).is_empty(), "too few to say");
     }
 
     #[test]

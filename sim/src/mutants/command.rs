@@ -108,8 +108,8 @@ impl Arguments {
 
 /// `cargo sim canary` is another name of the search for one planted bug.
 pub fn run_canary(batch: &batch::Arguments) -> i32 {
-    if !batch.with.is_empty() || batch.no_budget {
-        eprintln!("a canary has ordinary plans: leave out --with and --no-budget");
+    if !batch.with.is_empty() || batch.no_budget || batch.gate {
+        eprintln!("a canary has ordinary plans: leave out --with, --no-budget and --gate");
         return MISUSED;
     }
     if batch.nodes.is_some() {

@@ -1,0 +1,157 @@
+//! Which failures of fresh seeds block a landing, and the file that keeps the others.
+//!
+//! About one fresh seed in a thousand fails somewhere. If each of them blocked, the cheapest way to
+//! land would be an excuse in a checker. So a failure blocks only if records are at stake, or if it
+//! is common. The others are findings, which must be fixed or published before a release.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::Path;
+
+use crate::invariants::Invariant;
+use crate::mutants::name_of;
+use crate::plan::Plan;
+use crate::run::{Failure, Report};
+
+/// A kind repeats if it fails more than one seed, and more than one in so many.
+const SEEDS_PER_FINDING: usize = 500;
+const EVIDENCE_CHARS_MAX: usize = 200;
+
+/// Returns the report that decides about a seed. `run` runs another plan.
+///
+/// A failed check ends its run, so a finding could hide a loss that comes later. The seed therefore
+/// runs once more without the checks of hygiene.
+pub fn look_behind(report: Report, plan: &Plan, run: impl Fn(&Plan) -> Report) -> Report {
+    let bare = plan.clone().without_hygiene();
+    if !report.is_bad() || risks_records(&report) || bare == *plan {
+        return report;
+    }
+
+    let second = Report { lacks_hygiene: true, ..run(&bare) };
+    if risks_records(&second) { second } else { report }
+}
+
+fn risks_records(report: &Report) -> bool {
+    let invariant = report.failure.as_ref().and_then(|failure| failure.invariant);
+    invariant.is_some_and(Invariant::guards_records)
+}
+
+/// The failed runs of a batch.
+#[derive(Default)]
+pub struct Verdicts<'a> {
+    pub blocking: Vec<&'a Report>,
+    pub findings: Vec<&'a Report>,
+}
+
+impl<'a> Verdicts<'a> {
+    pub fn of(reports: &'a [Report]) -> Verdicts<'a> {
+        let mut by_kind: BTreeMap<String, Vec<&Report>> = BTreeMap::new();
+        for report in reports.iter().filter(|report| report.is_bad()) {
+            by_kind.entry(name_of(failure_of(report))).or_default().push(report);
+        }
+
+        let mut verdicts = Verdicts::default();
+        for failed in by_kind.into_values() {
+            let repeats = failed.len() > (reports.len() / SEEDS_PER_FINDING).max(1);
+            if repeats || risks_records(failed[0]) {
+                verdicts.blocking.extend(failed);
+            } else {
+                verdicts.findings.extend(failed);
+            }
+        }
+        verdicts
+    }
+}
+
+fn failure_of(report: &Report) -> &Failure {
+    report.failure.as_ref().expect("the run has failed")
+}
+
+/// Adds a line to the file, unless it has that finding. `replay` is the command that shows it.
+pub fn record(path: &Path, report: &Report, replay: &str) -> io::Result<()> {
+    let failure = failure_of(report);
+    let command = replay.split('#').next().unwrap_or_default().trim_end();
+    let name = format!(" | {} | {command} ", name_of(failure));
+
+    let known = match fs::read_to_string(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+        read => read?,
+    };
+    if known.contains(&name) {
+        return Ok(());
+    }
+
+    let words = Vec::from_iter(failure.evidence.split_whitespace()).join(" ");
+    let evidence = String::from_iter(words.chars().take(EVIDENCE_CHARS_MAX));
+    let separator = if known.is_empty() || known.ends_with('\n') { "" } else { "\n" };
+    let mut file = File::options().append(true).create(true).open(path)?;
+    writeln!(file, "{separator}open | {} | {replay} | {evidence}", name_of(failure))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::invariants::Invariant::{AcknowledgedNeverLost, NothingLeaked, QueueDrains};
+    use crate::invariants::Kind;
+
+    fn failed(seed: u64, invariant: Invariant) -> Report {
+        let evidence = "one\nand two".to_owned();
+        let failure =
+            Failure { kind: Kind::Safety, invariant: Some(invariant), evidence, events: vec![] };
+        Report { seed, failure: Some(failure), ..Report::default() }
+    }
+
+    fn seeds(reports: &[&Report]) -> Vec<u64> {
+        reports.iter().map(|report| report.seed).collect()
+    }
+
+    #[test]
+    fn a_lost_record_and_a_kind_that_repeats_block_and_nothing_else() {
+        let mut reports = vec![
+            failed(1, AcknowledgedNeverLost),
+            failed(2, NothingLeaked),
+            failed(3, NothingLeaked),
+            failed(4, QueueDrains),
+        ];
+        let verdicts = Verdicts::of(&reports);
+        assert_eq!(seeds(&verdicts.blocking), [1, 2, 3]);
+        assert_eq!(seeds(&verdicts.findings), [4]);
+
+        reports.resize(2 * SEEDS_PER_FINDING, Report::default());
+        assert_eq!(seeds(&Verdicts::of(&reports).blocking), [1]);
+    }
+
+    #[test]
+    fn a_finding_hides_no_loss_behind_it() {
+        let plan = Plan::draw_any(1, 20_000);
+        let decided = |later: Report| {
+            let report = look_behind(failed(1, NothingLeaked), &plan, |_| later.clone());
+            report.failure.unwrap().invariant
+        };
+
+        assert_eq!(decided(failed(1, AcknowledgedNeverLost)), Some(AcknowledgedNeverLost));
+        assert_eq!(decided(failed(1, QueueDrains)), Some(NothingLeaked));
+        assert_eq!(decided(Report::default()), Some(NothingLeaked));
+    }
+
+    #[test]
+    fn a_finding_gets_one_line_however_often_it_is_seen() {
+        let path = std::env::temp_dir().join(format!("ottla-findings-{}", std::process::id()));
+        fs::write(&path, "# no end of line").unwrap();
+
+        for replay in ["replay 17 --time 5 # at a", "replay 17 --time 5 # at b", "replay 1 # at b"]
+        {
+            record(&path, &failed(17, NothingLeaked), replay).unwrap();
+        }
+
+        let text = fs::read_to_string(&path).unwrap();
+        fs::remove_file(&path).unwrap();
+        let lines = [
+            "# no end of line",
+            "open | NothingLeaked | replay 17 --time 5 # at a | one and two",
+            "open | NothingLeaked | replay 1 # at b | one and two",
+        ];
+        assert_eq!(Vec::from_iter(text.lines()), lines);
+    }
+}
