@@ -69,6 +69,8 @@ pub enum Outcome {
     Caught,
     CaughtByTheWrongOne,
     Missed,
+    /// Its plan and a short search have missed it, and the command forgives that.
+    Stale,
     StayedGreen,
     /// A harmless one that failed: a false alarm, or not so harmless.
     Alarmed,
@@ -80,7 +82,7 @@ pub enum Outcome {
 
 impl Outcome {
     pub fn is_good(self) -> bool {
-        matches!(self, Outcome::Caught | Outcome::StayedGreen)
+        matches!(self, Outcome::Caught | Outcome::StayedGreen | Outcome::Stale)
     }
 
     pub fn describe(self) -> &'static str {
@@ -88,6 +90,7 @@ impl Outcome {
             Outcome::Caught => "caught",
             Outcome::CaughtByTheWrongOne => "CAUGHT BY THE WRONG ONE",
             Outcome::Missed => "MISSED",
+            Outcome::Stale => "STALE",
             Outcome::StayedGreen => "green",
             Outcome::Alarmed => "FALSE ALARM",
             Outcome::Unjudged => "NO SOUND SEED",

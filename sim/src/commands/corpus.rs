@@ -20,7 +20,7 @@ use crate::plan::Plan;
 use crate::plan::draw::stories::{STORIES, Story};
 use ottla::types::cold::ColdSort;
 
-const CASES_DIR: &str = "sim/corpus";
+pub const CASES_DIR: &str = "sim/corpus";
 
 #[derive(Args)]
 pub struct Arguments {

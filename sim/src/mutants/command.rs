@@ -11,7 +11,7 @@ use ottla_weaver::patch::{PATCHES_DIR, Patch};
 use ottla_weaver::workshop::Workshop;
 use serde::Serialize;
 
-use super::generated::{Generated, Sample};
+use super::generated::{Generated, GeneratedRun};
 use super::planted::{Planted, open_workshop};
 use super::table::{Row, Summary};
 use super::trial::{self, Alarm, Effort, Trial};
@@ -31,6 +31,9 @@ const LINE_CHARS_MAX: usize = 300;
 
 /// The planted bug of `cargo sim canary`. Nearly every seed shows it.
 const CANARY: &str = "ack-after-local-append";
+
+/// With `--forgive-stale`, for the search after a stale plan.
+const STALE_SEARCH_CPU_SECONDS: u64 = 30;
 
 /// Seeds whose plans are tried before a refresh gives up.
 const PLANS_TRIED_MAX: usize = 3;
@@ -82,6 +85,9 @@ pub struct Arguments {
     /// Do so with the plan that this folder has as NAME.json, instead of searching for one
     #[arg(long, requires = "refresh")]
     plans: Option<PathBuf>,
+    /// Only report a bug that neither its plan nor the short search after that has caught
+    #[arg(long, conflicts_with_all = ["search", "refresh", "patch"])]
+    forgive_stale: bool,
     #[command(flatten)]
     generated: Generated,
 }
@@ -144,9 +150,9 @@ pub fn run(arguments: &Arguments, first_seed: u64) -> i32 {
     let mut generated_passed = true;
     if arguments.generated.is_wanted() {
         match run_generated(arguments, &workshop, first_seed) {
-            Ok(GeneratedRun { built, has_missed }) => {
+            Ok(GeneratedRun { built, fails, .. }) => {
                 planted = Some(built);
-                generated_passed = !has_missed;
+                generated_passed = !fails;
             }
             // The planted bugs are tried all the same, in a build without these changes.
             Err(error) => {
@@ -184,27 +190,17 @@ pub fn run(arguments: &Arguments, first_seed: u64) -> i32 {
     }
 }
 
-struct GeneratedRun {
-    /// The simulator with the generated changes. It has the planted bugs, too.
-    built: Planted,
-    has_missed: bool,
-}
-
 fn run_generated(
     arguments: &Arguments,
     workshop: &Workshop,
     seed: u64,
 ) -> Result<GeneratedRun, String> {
-    let sample = Sample::draw(&arguments.generated, seed)?;
-    // The ordinary tests are built from the copy later, so it must stay as it is until then.
-    let _lock = workshop.lock()?;
-    let built = Planted::with_sample(workshop, &sample)?;
-    let summary = sample.judge(&built, workshop, &arguments.generated, (seed, arguments.jobs))?;
-    println!("\n{}", summary.text());
+    let run = arguments.generated.run(workshop, seed, arguments.jobs)?;
+    println!("\n{}", run.summary.text());
     if let Some(path) = &arguments.json {
-        write(path, &summary).map_err(|error| format!("{}: {error}", path.display()))?;
+        write(path, &run.summary).map_err(|error| format!("{}: {error}", path.display()))?;
     }
-    Ok(GeneratedRun { built, has_missed: summary.has_missed() })
+    Ok(run)
 }
 
 fn chosen(arguments: &Arguments) -> Result<Vec<Mutant>, String> {
@@ -311,9 +307,7 @@ fn try_out(
         None if mutant.harmless || arguments.searches() => {
             search(mutant, &program, workshop, arguments, first_seed)
         }
-        None => kept::read(mutant).and_then(|kept| kept::replay(mutant, &program, &kept)).map_err(
-            |why| format!("{why}; `--refresh --only {}` finds a plan to keep", mutant.name),
-        ),
+        None => replay_or_search(mutant, &program, workshop, arguments, first_seed),
     };
     let trial = match tried {
         Ok(trial) => trial,
@@ -321,6 +315,9 @@ fn try_out(
     };
     let verdict = trial.alarm.as_ref().map(|alarm| &alarm.verdict);
     row.outcome = mutant.outcome(verdict, trial.seeds.saturating_sub(trial.unsound));
+    if arguments.forgive_stale && !mutant.harmless && row.outcome != Outcome::Caught {
+        row.outcome = Outcome::Stale;
+    }
     (row.seeds, row.seen_by_others) = (trial.seeds, trial.seen_by_others);
     (row.unsound, row.core_seconds) = (trial.unsound, trial.core_seconds);
     if let Some(alarm) = trial.alarm {
@@ -332,6 +329,28 @@ fn try_out(
         };
     }
     row
+}
+
+/// A plan catches by the order of the broker's tasks, which changes with the code. So a plan that
+/// catches no more says nothing about the checkers, and only starts a search.
+fn replay_or_search(
+    mutant: &Mutant,
+    program: &Program,
+    workshop: &Workshop,
+    arguments: &Arguments,
+    first_seed: u64,
+) -> Result<Trial, String> {
+    let remedy = format!("`--refresh --only {}` finds a plan to keep", mutant.name);
+    let replayed = kept::read(mutant).and_then(|kept| kept::replay(mutant, program, &kept));
+    let replayed = replayed.map_err(|why| format!("{why}; {remedy}"))?;
+    if matches!(replayed.alarm, Some(Alarm { verdict: Verdict::Caught(_), .. })) {
+        return Ok(replayed);
+    }
+
+    println!("{}: its plan is stale, so a search begins; {remedy}", mutant.name);
+    let cpu_seconds_max = arguments.forgive_stale.then_some(STALE_SEARCH_CPU_SECONDS);
+    let arguments = Arguments { cpu_seconds_max, ..arguments.clone() };
+    search(mutant, program, workshop, &arguments, first_seed)
 }
 
 /// Draws seeds. With `--refresh`, until the plan of one can be kept.

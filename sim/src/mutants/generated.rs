@@ -1,44 +1,34 @@
-//! `cargo sim mutants --generated N`: bugs that nobody chose. Rules make small changes of `src/`; for
-//! each the verdict is whether the simulator, the ordinary tests or nothing noticed it.
+//! Bugs that nobody chose. Rules make small changes of `src/`, and for each the verdict is whether
+//! something notices it. Planted bugs tend to be those for which there is a checker already.
 //!
-//! Building each change by itself would take a minute of it. So all of them are woven into one copy
-//! of the source, each behind a number that the environment names, and are compiled together;
-//! what the compiler refuses is taken out again.
+//! All changes are woven into one copy of the source, each behind a number that the environment
+//! names, and are compiled together. What the compiler refuses is taken out again.
 //!
-//! Planted bugs tend to be those for which there is a checker. So `--generated N` makes N small
-//! changes of the broker by rule: another comparison, bound or condition, a removed statement, two
-//! swapped ones, a function that returns at once. All are compiled into one binary, together with
-//! the planted bugs. The report says for each one whether the simulator, the ordinary tests or
-//! nothing has noticed it. If nothing has, either the change has no effect, and belongs in
-//! `sim/mutants/equivalent.txt` with the reason, or a checker is missing. Until one of the two is
-//! added, the command exits with 24. `--within storage/log,quorum` limits the changes to these
-//! folders and files. Each change is tried only in the runs and tests that come by the changed
-//! code.
+//! - `--worklist` tries the changes of the core, which each woven build holds. It prints the score
+//!   of each area and the survivors, and fails for none of them.
+//! - `--generated N` builds a sample by all rules, from any layer, and also asks the ordinary
+//!   tests. It exits with 24 if a change is not noticed, and not in `sim/mutants/equivalent.txt`.
 //!
-//! Changes that have passed some runs are tried many at a time, and a group that fails is halved.
-//! Only a change that fails alone counts. `--json FILE` keeps the verdicts. With `--resume FILE` a
-//! later run takes those that the simulator has caught from there, and tries only the others.
-//!
-//! Expect the simulator to notice about two thirds of a new sample's changes that are not
-//! equivalent, and the ordinary tests some more. A large new sample will therefore fail. The checks
-//! of a release use a small sample with a fixed seed, in the core of replication. Some equivalent
-//! changes cost time or system calls.
+//! `simulated` has the trials, and `pool` decides which changes run together.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use clap::Args;
-use ottla_weaver::sites::{self, Change};
-use ottla_weaver::weave::{self, Numbered, Woven};
+use ottla_weaver::generated::{Changes, area_of, is_product, words};
+use ottla_weaver::sites;
+use ottla_weaver::weave::{self, Numbered};
 use ottla_weaver::workshop::Workshop;
 
 use self::equivalent::Equivalents;
 use self::pool::Pool;
 use self::report::{Judged, Summary};
+use self::simulated::Bench;
 use super::planted::Planted;
 use crate::prng::{Prng, Subsystem};
 
@@ -72,94 +62,150 @@ const LAYERED_CRATES: [&str; 8] =
 #[derive(Args, Clone)]
 pub struct Generated {
     /// So many small changes by rule. Planted bugs run after them only if some are chosen
-    #[arg(long, conflicts_with = "patch")]
+    #[arg(long, group = "by_rule", conflicts_with = "patch")]
     generated: Option<usize>,
-    /// Seeds that judge them
-    #[arg(long, requires = "generated", default_value_t = 300)]
+    /// Try the generated changes of the core, and print the scores and the survivors
+    #[arg(long, group = "by_rule", conflicts_with_all = ["patch", "without_tests"])]
+    worklist: bool,
+    /// Only so many of each area, which --seed draws
+    #[arg(long, requires = "by_rule", conflicts_with = "generated")]
+    per_area: Option<usize>,
+    /// Seeds that judge them, beside as many of the gate, the walks, the drills and the corpus
+    #[arg(long, requires = "by_rule", default_value_t = 300)]
     generated_seeds: u64,
-    /// Minutes after which no further seed begins to judge them
-    #[arg(long, requires = "generated", default_value_t = 10)]
+    /// Minutes after which no further run begins to judge them
+    #[arg(long, requires = "by_rule", default_value_t = 10)]
     generated_minutes: u64,
-    /// Files that changed since this commit come first
-    #[arg(long, requires = "generated")]
+    /// Files that changed since this commit come first; a worklist has only the changed functions
+    #[arg(long, requires = "by_rule")]
     since: Option<String>,
     /// Only in these folders and files below src/, with or without the crate: storage/log, or log
-    #[arg(long, requires = "generated", value_delimiter = ',')]
+    #[arg(long, requires = "by_rule", value_delimiter = ',')]
     within: Vec<String>,
     /// Do not run the ordinary tests on what the simulator missed
-    #[arg(long, requires = "generated")]
+    #[arg(long, requires = "by_rule")]
     without_tests: bool,
     /// The `--json` of an earlier run: what the simulator noticed there is not tried again
-    #[arg(long, requires = "generated")]
+    #[arg(long, requires = "by_rule")]
     resume: Option<PathBuf>,
+}
+
+/// What came of the generated changes.
+pub struct GeneratedRun {
+    /// The simulator with these changes. It has the planted bugs, too.
+    pub built: Planted,
+    pub summary: Summary,
+    pub fails: bool,
 }
 
 impl Generated {
     pub fn is_wanted(&self) -> bool {
-        self.generated.is_some()
+        self.generated.is_some() || self.worklist
     }
-}
 
-/// The changes that a seed has chosen, and the files that they are for.
-#[derive(Default)]
-pub struct Sample {
-    sources: BTreeMap<String, String>,
-    changes: Vec<Numbered>,
-}
-
-impl Sample {
-    pub fn draw(arguments: &Generated, seed: u64) -> Result<Sample, String> {
-        let Some(count) = arguments.generated else { return Ok(Sample::default()) };
-        let sources = sources(&arguments.within)?;
-        let first = match &arguments.since {
-            Some(revision) => changed_since(revision)?,
-            None => BTreeSet::new(),
+    pub fn run(&self, workshop: &Workshop, seed: u64, jobs: u64) -> Result<GeneratedRun, String> {
+        let Some(count) = self.generated else {
+            let changes = self.choose_worklist(workshop, seed)?;
+            let built = Planted::current(workshop)?;
+            let summary = self.judge(changes, &built, workshop, seed, jobs)?;
+            return Ok(GeneratedRun { built, summary, fails: false });
         };
-        let candidates = candidates(&sources, &first, seed)?;
-        if candidates.is_empty() {
-            let within = arguments.within.join(",");
-            return Err(format!(
-                "--within {within} has no code to change: name a folder or a file below src/"
-            ));
+
+        let sample = self.draw_sample(count, seed)?;
+        // The ordinary tests are built from the copy later, so it must stay as it is until then.
+        let _lock = workshop.lock()?;
+        let built = Planted::with_sample(workshop, &sample)?;
+        let summary = self.judge(sample.all, &built, workshop, seed, jobs)?;
+        Ok(GeneratedRun { built, fails: summary.has_missed(), summary })
+    }
+
+    fn draw_sample(&self, count: usize, seed: u64) -> Result<Changes, String> {
+        let sources = sources(&self.within)?;
+        let mut all = Vec::new();
+        for (path, source) in &sources {
+            let found = sites::find(source).map_err(|error| format!("{path}: {error}"))?;
+            let numbered = |change| Numbered { number: 0, path: path.clone(), change };
+            all.extend(found.into_iter().map(numbered));
+        }
+        if all.is_empty() {
+            return Err(self.nothing_within("a folder or a file below src/"));
         }
 
-        let (places, files) = (candidates.len(), sources.len());
+        let mut all = shuffled(all, seed);
+        if let Some(revision) = &self.since {
+            let changed = changed_lines(revision)?;
+            all.sort_by_key(|each| !changed.contains_key(&each.path));
+        }
+
+        let (places, files) = (all.len(), sources.len());
         println!("{count} changes by rule, of {places} in {files} files, seed {seed}");
-        Ok(Sample { changes: weave::choose(candidates.into_iter(), count), sources })
+        let candidates = all.into_iter().map(|each| (each.path, each.change));
+        Ok(Changes { all: weave::choose(candidates, count), sources })
     }
 
-    /// Every file, also those without a change: an earlier round may have left one there.
-    pub fn weave(&self, refused: &BTreeSet<u32>) -> BTreeMap<String, Woven> {
-        let woven = self.sources.iter().map(|(path, source)| {
-            let is_here = |each: &&Numbered| each.path == *path && !refused.contains(&each.number);
-            let here: Vec<&Numbered> = self.changes.iter().filter(is_here).collect();
-            (path.clone(), weave::weave(source, &here))
+    fn choose_worklist(&self, workshop: &Workshop, seed: u64) -> Result<Vec<Numbered>, String> {
+        let mut all = shuffled(Changes::of_core(workshop)?.all, seed);
+        let is_wanted = |each: &Numbered| {
+            let has_it = |place: &String| {
+                area_of(&each.path) == Some(place.as_str()) || is_within(&each.path, place)
+            };
+            self.within.is_empty() || self.within.iter().any(has_it)
+        };
+        all.retain(is_wanted);
+        if all.is_empty() {
+            return Err(self.nothing_within("an area, a folder or a file of the core"));
+        }
+
+        if let Some(revision) = &self.since {
+            let changed = changed_lines(revision)?;
+            all.retain(|Numbered { path, change, .. }| {
+                let function = &change.function_lines;
+                let touches = |lines: &RangeInclusive<usize>| {
+                    lines.start() <= function.end() && function.start() <= lines.end()
+                };
+                changed.get(path).is_some_and(|hunks| hunks.iter().any(touches))
+            });
+        }
+
+        let mut taken: BTreeMap<_, usize> = BTreeMap::new();
+        all.retain(|each| {
+            let count = taken.entry(area_of(&each.path)).or_default();
+            *count += 1;
+            self.per_area.is_none_or(|per_area| *count <= per_area)
         });
-        woven.collect()
+        Ok(all)
     }
 
-    /// `built` must have this sample woven in.
-    pub fn judge(
-        mut self,
+    fn nothing_within(&self, expected: &str) -> String {
+        format!("--within {} has no code to change: name {expected}", self.within.join(","))
+    }
+
+    /// `built` must have the changes woven in.
+    fn judge(
+        &self,
+        mut changes: Vec<Numbered>,
         built: &Planted,
         workshop: &Workshop,
-        arguments: &Generated,
-        (first_seed, jobs): (u64, u64),
+        first_seed: u64,
+        jobs: u64,
     ) -> Result<Summary, String> {
         let equivalents = Equivalents::read()?;
-        let earlier = arguments.resume.as_deref().map(Summary::read).transpose()?;
-        let refused = self.changes.extract_if(.., |it| built.refused.contains(&it.number)).count();
-        println!("{} changes built, {refused} refused by the compiler", self.changes.len());
-        let judged = self.changes.into_iter().map(|each| {
+        let earlier = self.resume.as_deref().map(Summary::read).transpose()?;
+        let refused = changes.extract_if(.., |each| built.refused.contains(&each.number)).count();
+        println!("{} changes built, {refused} refused by the compiler", changes.len());
+
+        let judged = changes.into_iter().map(|each| {
             let judged = Judged::new(each, &equivalents);
             let noticed = earlier.as_ref().and_then(|it| it.noticed_by_simulator(&judged.key));
             Judged { noticed, ..judged }
         });
         let pool = Pool::new(judged.collect());
-        let seeds = first_seed..first_seed + arguments.generated_seeds;
-        let limit = Duration::from_secs(60 * arguments.generated_minutes);
-        let seeds = simulated::judge(&pool, &built.path, &workshop.runs(), seeds, limit, jobs)?;
-        if !arguments.without_tests && pool.unnoticed() > 0 {
+
+        let bench = Bench { program: built.path.clone(), runs: workshop.runs() };
+        let seeds = first_seed..first_seed.saturating_add(self.generated_seeds);
+        let limit = Duration::from_secs(self.generated_minutes.min(1 << 30) * 60);
+        let seeds = simulated::judge(&pool, &bench, seeds, limit, jobs)?;
+        if !self.worklist && !self.without_tests && pool.unnoticed() > 0 {
             cargo_test::judge(&pool, workshop, jobs)?;
         }
         Ok(Summary { first_seed, seeds, refused, judged: pool.into_judged() })
@@ -173,12 +219,8 @@ fn sources(within: &[String]) -> Result<BTreeMap<String, String>, String> {
         some => some.to_vec(),
     };
     let listed = git(&["ls-files", "src/*.rs"])?;
-    let is_wanted = |path: &&str| {
-        let has_tests = path.ends_with("tests.rs") || path.contains("tests/");
-        let is_product =
-            !has_tests && !path.ends_with("testing.rs") && !path.ends_with("/build.rs");
-        is_product && wanted.iter().any(|place| is_within(path, place))
-    };
+    let is_wanted =
+        |path: &&str| is_product(path) && wanted.iter().any(|place| is_within(path, place));
     let read = |path: &str| {
         let text = std::fs::read_to_string(path).map_err(|error| format!("{path}: {error}"))?;
         Ok((path.to_string(), text))
@@ -202,9 +244,30 @@ fn is_within(path: &str, place: &str) -> bool {
     [module, path_from_layer(module)].iter().any(|name| Path::new(name).starts_with(place))
 }
 
-fn changed_since(revision: &str) -> Result<BTreeSet<String>, String> {
-    let changed = git(&["diff", "--name-only", revision, "--", "src"])?;
-    Ok(changed.lines().map(str::to_string).collect())
+/// The lines of each file of `src/` that differ from `revision`.
+fn changed_lines(revision: &str) -> Result<ChangedLines, String> {
+    let options = ["diff", "--unified=0", "--no-prefix", "--no-color", "--end-of-options"];
+    Ok(hunks_of(&git(&[&options[..], &[revision, "--", "src"]].concat())?))
+}
+
+type ChangedLines = BTreeMap<String, Vec<RangeInclusive<usize>>>;
+
+/// A hunk that only removes lines counts as the line before them.
+fn hunks_of(diff: &str) -> ChangedLines {
+    let mut changed = ChangedLines::new();
+    let mut path = "";
+    for line in diff.lines() {
+        path = line.strip_prefix("+++ ").unwrap_or(path);
+
+        let new_side = line.strip_prefix("@@ ").and_then(|header| header.split([' ', '+']).nth(2));
+        let mut numbers =
+            new_side.into_iter().flat_map(|side| side.split(',')).flat_map(str::parse);
+        if let Some(first) = numbers.next() {
+            let count: usize = numbers.next().unwrap_or(1);
+            changed.entry(path.to_owned()).or_default().push(first..=first + count.max(1) - 1);
+        }
+    }
+    changed
 }
 
 fn git(arguments: &[&str]) -> Result<String, String> {
@@ -217,33 +280,38 @@ fn git(arguments: &[&str]) -> Result<String, String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// All changes that may be made, in the order of `seed`; those of the files in `first` come first.
-/// The place of a change depends on its own words alone, so a seed chooses the same ones when other code changes.
-fn candidates(
-    sources: &BTreeMap<String, String>,
-    first: &BTreeSet<String>,
-    seed: u64,
-) -> Result<Vec<(String, Change)>, String> {
+/// The changes in the order of `seed`. The place of a change depends on its own words alone, so a
+/// seed chooses the same ones when other code changes.
+fn shuffled(all: Vec<Numbered>, seed: u64) -> Vec<Numbered> {
     let prng = Prng::stream(seed, Subsystem::Plan, u64::MAX, 0);
-    let mut all = vec![];
-    for (path, source) in sources {
-        let found = sites::find(source).map_err(|error| format!("{path}: {error}"))?;
-        let mut streams = BTreeMap::new();
-        for change in found {
-            let words = equivalent::words(path, &change, &change.original);
-            let stream = streams.entry(words).or_insert_with_key(|key| {
-                key.bytes().fold(prng.fork(0), |stream, byte| stream.fork(byte.into()))
-            });
-            all.push((!first.contains(path), stream.next_u64(), path.clone(), change));
-        }
+    let mut streams = BTreeMap::new();
+    let mut drawn = Vec::new();
+    for each in all {
+        let name = words(&each.path, &each.change, &each.change.original);
+        let stream = streams.entry(name).or_insert_with_key(|name: &String| {
+            name.bytes().fold(prng.fork(0), |stream, byte| stream.fork(byte.into()))
+        });
+        drawn.push((stream.next_u64(), each));
     }
-    all.sort_by_key(|(is_late, draw, ..)| (*is_late, *draw));
-    Ok(all.into_iter().map(|(_, _, path, change)| (path, change)).collect())
+
+    drawn.sort_by_key(|(draw, _)| *draw);
+    drawn.into_iter().map(|(_, each)| each).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_diff_names_the_changed_lines() {
+        let diff = "--- src/a.rs\n+++ src/a.rs\n@@ -3 +3 @@ fn f() {\n-a\n+b\n@@ -9,2 +8,0 @@\n-c\n\
+                    +++ src/b.rs\n@@ -0,0 +1,20 @@\n";
+
+        let changed = hunks_of(diff);
+
+        assert_eq!(changed["src/a.rs"], [3..=3, 8..=8]);
+        assert_eq!(changed["src/b.rs"].first(), Some(&(1..=20)));
+    }
 
     #[test]
     fn a_place_is_named_with_or_without_its_crate() {

@@ -3,7 +3,8 @@
 //! A search by random seeds finds a bug sooner or later; a verdict must not wait for luck. So the plan
 //! that found it is shrunk and kept, and replayed. How tasks and answers of the disk fall into place
 //! changes with the code, so a replay goes through a fixed number of seeds for these small things,
-//! and one that catches is enough. When none does, `--refresh` finds another plan.
+//! and one that catches is enough. When none does, a search begins, and `--refresh` keeps
+//! another plan.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 

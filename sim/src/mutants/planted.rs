@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use ottla_weaver::generated::Changes;
 use ottla_weaver::planted::{self, Bugs};
 use ottla_weaver::programs;
 use ottla_weaver::weave::VARIABLE;
 use ottla_weaver::workshop::{Goal, SIMULATOR, Workshop, install};
 
 use super::Mutant;
-use super::generated::Sample;
 use crate::commands::process::Program;
 
 pub struct Planted {
@@ -27,11 +27,13 @@ impl Planted {
             let _lock = workshop.lock()?;
             programs::build(workshop)?;
         }
-        Ok(Planted { path: workshop.bin().join(SIMULATOR), refused: BTreeSet::new(), numbers })
+
+        let refused = workshop.refused_in(&Changes::of_core(workshop)?);
+        Ok(Planted { path: workshop.bin().join(SIMULATOR), refused, numbers })
     }
 
-    /// Builds one that has generated changes, too. The caller holds the lock of the workshop.
-    pub fn with_sample(workshop: &Workshop, sample: &Sample) -> Result<Planted, String> {
+    /// Builds one that has other generated changes. The caller holds the lock of the workshop.
+    pub fn with_sample(workshop: &Workshop, sample: &Changes) -> Result<Planted, String> {
         let bugs = Bugs::read(workshop)?;
         let refused =
             bugs.compile_with(workshop, Goal::Simulator, &|refused| sample.weave(refused))?;

@@ -3,6 +3,7 @@
 //! It knows the broker only as text, so it runs before the broker is compiled. See `sim/mutants/README.md`.
 
 mod compiler;
+pub mod generated;
 pub mod patch;
 pub mod planted;
 pub mod programs;

@@ -9,6 +9,7 @@ use syn::visit::{self, Visit};
 use syn::{Block, Signature};
 
 use crate::at_path;
+use crate::generated::Changes;
 use crate::patch::{PATCHES_DIR, Patch};
 use crate::weave::{SWITCH, Woven, blamed, weave};
 use crate::workshop::{Build, Goal, Workshop};
@@ -56,19 +57,19 @@ impl Bugs {
         if errors.is_empty() { Ok(bugs) } else { Err(errors.join("\n")) }
     }
 
-    /// Weaves the bugs into the copy, and compiles it.
+    /// Weaves the bugs and the generated changes of the core into the copy, and compiles it.
     pub fn compile(&self, workshop: &Workshop, goal: Goal) -> Result<(), String> {
-        let woven = self.weave(workshop, Files::new())?;
-        workshop.restore(&woven)?;
+        let core = Changes::of_core(workshop)?;
 
-        match workshop.compile(goal)? {
-            Build::Done => Ok(()),
-            Build::Refused { places, text } => Err(self.refusal(&blamed(&woven, &places), &text)),
-        }
+        // Each round costs a part of a build, so what was refused once is not offered again.
+        let known = workshop.refused_in(&core);
+        let weave = |refused: &BTreeSet<u32>| core.weave(&(&known | refused));
+        let refused = self.compile_with(workshop, goal, &weave)?;
+        workshop.keep_refused(&core, &(&known | &refused))
     }
 
-    /// The same with generated changes beside the bugs. `generated` makes their files, without
-    /// those that the compiler has refused so far. Returns all that were refused.
+    /// The same with other generated changes. `generated` makes their files, without those that
+    /// the compiler has refused so far. Returns all that were refused.
     pub fn compile_with(
         &self,
         workshop: &Workshop,
@@ -274,9 +275,9 @@ mod tests {
         let bug = version(FIRST_NUMBER, "{ A }", "{ 7 }");
         let woven = Functions::of(SOURCE.to_string()).unwrap().woven(&[bug], &base);
         syn::parse_file(&woven.text).unwrap();
-        assert_eq!((woven.places.len(), changes.len() > 1), (changes.len() + 1, true));
-        for (number, place) in &base.places {
-            let (_, moved) = woven.places.iter().find(|(it, _)| it == number).unwrap();
+        assert_eq!((woven.places.len(), changes.len() > 1), (base.places.len() + 1, true));
+        let moved = woven.places.iter().filter(|(number, _)| *number != FIRST_NUMBER);
+        for ((_, place), (_, moved)) in base.places.iter().zip(moved) {
             assert_eq!(woven.text[moved.clone()], base.text[place.clone()]);
         }
     }

@@ -11,7 +11,7 @@ use crate::planted::Bugs;
 use crate::workshop::{BROKER, Goal, SIMULATOR, Workshop, install, write};
 
 /// What the programs are made of, beside the patches. Plans and the corpus are read at run time.
-const INPUTS: [&str; 8] = [
+const INPUTS: [&str; 9] = [
     ".cargo",
     "Cargo.lock",
     "Cargo.toml",
@@ -19,6 +19,7 @@ const INPUTS: [&str; 8] = [
     "sim",
     ":(exclude)sim/corpus",
     ":(exclude)sim/fields.*",
+    ":(exclude)sim/findings.txt",
     ":(exclude)sim/mutants",
 ];
 

@@ -4,13 +4,16 @@
 //! expression would not compile beside the one that it replaces.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use proc_macro2::Span;
 use quote::ToTokens;
 use syn::spanned::Spanned;
 use syn::visit::{self, Visit};
 use syn::{Attribute, BinOp, Block, Expr, ExprLit, Lit, Meta, ReturnType, Signature, Stmt, Type};
+
+/// How the woven code names the module of `switch.rs`.
+const SWITCH_PATH: &str = "ottla_base::mutant";
 
 /// What is done to the code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,6 +25,7 @@ pub enum Rule {
     Bound,
     Constant,
     ConditionNegated,
+    ConditionDropped,
     StatementLeftOut,
     AwaitLeftOut,
     StatementsSwapped,
@@ -35,6 +39,8 @@ pub struct Change {
     pub rule: Rule,
     /// The function it is in.
     pub function: String,
+    /// The first and the last line of that function.
+    pub function_lines: RangeInclusive<usize>,
     /// Bytes of the file that it replaces; empty where something is only added.
     pub at: Range<usize>,
     pub line: usize,
@@ -45,8 +51,8 @@ pub struct Change {
     form: Form,
 }
 
-/// How both versions stand in the file, side by side.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// How both versions stand in the file. `C` is true when the change is in force.
+#[derive(Clone, Debug, PartialEq, Eq)]
 enum Form {
     /// `(if C { mutated } else { original })`
     Expression,
@@ -56,25 +62,56 @@ enum Form {
     Entry,
     /// ` if !C`, behind the pattern of an arm
     Guard,
+    /// `(C != (original))`
+    Negation,
+    /// A call of the switch, which counts the change only where the condition has another value
+    /// than `mutated`.
+    Dropped,
+    /// A call of this function of the switch, which counts the change only where both sides are
+    /// equal. Its comma replaces the operator.
+    Comparison { function: &'static str, operator: Range<usize> },
+}
+
+/// The text around the original code, which stays in its place. So changes can nest.
+#[derive(Debug, PartialEq)]
+pub struct Wrapping {
+    pub before: String,
+    /// These bytes inside the original are replaced.
+    pub within: Option<(Range<usize>, &'static str)>,
+    pub after: &'static str,
 }
 
 impl Change {
-    /// What stands in the file instead of `at`. `condition` is true when the change is in force.
-    pub fn woven(&self, condition: &str) -> String {
-        let Change { original, mutated, .. } = self;
-        match self.form {
-            Form::Expression => format!("(if {condition} {{ {mutated} }} else {{ {original} }})"),
-            Form::Statement => format!("if {condition} {{ {mutated} }} else {{ {original} }}"),
-            Form::Entry => format!(" if {condition} {{ {mutated} }} "),
-            Form::Guard => format!(" if !{condition} "),
-        }
+    pub fn wrapping(&self, number: u32) -> Wrapping {
+        let mutated = &self.mutated;
+        let is_on = format!("{SWITCH_PATH}::is({number})");
+
+        let (before, after) = match &self.form {
+            Form::Expression => (format!("(if {is_on} {{ {mutated} }} else {{ "), " })"),
+            Form::Statement => (format!("if {is_on} {{ {mutated} }} else {{ "), " }"),
+            Form::Entry => (format!(" if {is_on} {{ {mutated} }} "), ""),
+            Form::Guard => (format!(" if !{is_on} "), ""),
+            Form::Negation => (format!("({is_on} != ("), "))"),
+            Form::Dropped => (format!("{SWITCH_PATH}::dropped({number}, {mutated}, "), ")"),
+            Form::Comparison { function, operator } => {
+                let before = format!("{SWITCH_PATH}::{function}({number}, &(");
+                return Wrapping { before, within: Some((operator.clone(), "), &(")), after: "))" };
+            }
+        };
+        Wrapping { before, within: None, after }
+    }
+
+    /// Whether the change moves the bound of `<`, `<=`, `>` or `>=`.
+    pub fn moves_bound(&self) -> bool {
+        matches!(self.form, Form::Comparison { .. })
     }
 }
 
 /// All changes of `source` that the rules know.
 pub fn find(source: &str) -> Result<Vec<Change>, syn::Error> {
     let file = syn::parse_file(source)?;
-    let mut finder = Finder { source, function: String::new(), found: vec![] };
+    let mut finder =
+        Finder { source, function: String::new(), function_lines: 0..=0, found: vec![] };
     finder.visit_file(&file);
     Ok(finder.found)
 }
@@ -82,6 +119,7 @@ pub fn find(source: &str) -> Result<Vec<Change>, syn::Error> {
 struct Finder<'a> {
     source: &'a str,
     function: String,
+    function_lines: RangeInclusive<usize>,
     found: Vec<Change>,
 }
 
@@ -90,31 +128,45 @@ impl Finder<'_> {
         &self.source[span.byte_range()]
     }
 
-    fn add(&mut self, rule: Rule, form: Form, span: Span, mutated: String) {
-        let (at, line) = (span.byte_range(), span.start().line);
-        let original = self.source[at.clone()].to_string();
-        let function = self.function.clone();
+    /// A change at `span`, which replaces all of it.
+    fn change(&self, rule: Rule, form: Form, span: Span, mutated: String) -> Change {
+        let at = span.byte_range();
         let before = self.source[..at.start].lines().next_back().filter(|_| rule == Rule::Constant);
-        let before = before.unwrap_or_default().trim_start().to_string();
-        self.found.push(Change { rule, function, at, line, before, original, mutated, form });
+
+        Change {
+            rule,
+            function: self.function.clone(),
+            function_lines: self.function_lines.clone(),
+            line: span.start().line,
+            before: before.unwrap_or_default().trim_start().to_string(),
+            original: self.source[at.clone()].to_string(),
+            at,
+            mutated,
+            form,
+        }
+    }
+
+    fn add(&mut self, rule: Rule, form: Form, span: Span, mutated: String) {
+        self.found.push(self.change(rule, form, span, mutated));
+    }
+
+    /// Adds the change that gives a condition this value. A compound one is left to its parts.
+    fn drop_condition(&mut self, condition: &Expr, value: bool) {
+        if !has_let(condition) && !is_compound(condition) {
+            self.add(Rule::ConditionDropped, Form::Dropped, condition.span(), value.to_string());
+        }
     }
 
     /// Adds something at the beginning of `block`.
     fn enter(&mut self, block: &Block, signature: &Signature) {
         let ReturnType::Type(_, returned) = &signature.output else { return };
         let open = block.brace_token.span.open();
+        let end = open.byte_range().end;
+
         for value in replacements(returned) {
-            let at = open.byte_range().end;
-            self.found.push(Change {
-                rule: Rule::ReturnValue,
-                function: self.function.clone(),
-                at: at..at,
-                line: open.start().line,
-                before: String::new(),
-                original: String::new(),
-                mutated: format!("return {value};"),
-                form: Form::Entry,
-            });
+            let change =
+                self.change(Rule::ReturnValue, Form::Entry, open, format!("return {value};"));
+            self.found.push(Change { at: end..end, original: String::new(), ..change });
         }
     }
 
@@ -122,10 +174,16 @@ impl Finder<'_> {
         if signature.constness.is_some() {
             return;
         }
+
+        let lines = signature.span().start().line..=block.span().end().line;
         let outer = std::mem::replace(&mut self.function, signature.ident.to_string());
+        let outer_lines = std::mem::replace(&mut self.function_lines, lines);
+
         self.enter(block, signature);
         self.visit_block(block);
+
         self.function = outer;
+        self.function_lines = outer_lines;
     }
 }
 
@@ -189,7 +247,12 @@ impl<'ast> Visit<'ast> for Finder<'_> {
     fn visit_expr_if(&mut self, item: &'ast syn::ExprIf) {
         if !has_let(&item.cond) {
             let negated = format!("!({})", self.text(item.cond.span()));
-            self.add(Rule::ConditionNegated, Form::Expression, item.cond.span(), negated);
+            self.add(Rule::ConditionNegated, Form::Negation, item.cond.span(), negated);
+        }
+
+        // Without its condition, an early exit is never taken, and any other block always runs.
+        if item.else_branch.is_none() {
+            self.drop_condition(&item.cond, !leaves(&item.then_branch));
         }
         visit::visit_expr_if(self, item);
     }
@@ -200,18 +263,14 @@ impl<'ast> Visit<'ast> for Finder<'_> {
             && is_wild(last)
         {
             for arm in others.iter().filter(|arm| arm.guard.is_none()) {
-                let at = arm.pat.span().byte_range().end;
-                self.found.push(Change {
-                    rule: Rule::ArmLeftOut,
-                    function: self.function.clone(),
-                    at: at..at,
-                    line: arm.pat.span().start().line,
-                    before: String::new(),
-                    original: self.text(arm.pat.span()).to_string(),
-                    mutated: "(never)".to_string(),
-                    form: Form::Guard,
-                });
+                let never = "(never)".to_string();
+                let change = self.change(Rule::ArmLeftOut, Form::Guard, arm.pat.span(), never);
+                self.found.push(Change { at: change.at.end..change.at.end, ..change });
             }
+        }
+
+        for (_, guard) in item.arms.iter().filter_map(|arm| arm.guard.as_ref()) {
+            self.drop_condition(guard, true);
         }
         visit::visit_expr_match(self, item);
     }
@@ -223,7 +282,19 @@ impl<'ast> Visit<'ast> for Finder<'_> {
         {
             let (left, right) = (self.text(binary.left.span()), self.text(binary.right.span()));
             let mutated = format!("{left} {operator} {right}");
-            self.add(rule, Form::Expression, binary.span(), mutated);
+            let form = match comparing_function(&binary.op) {
+                Some(function) => {
+                    Form::Comparison { function, operator: binary.op.span().byte_range() }
+                }
+                None => Form::Expression,
+            };
+            self.add(rule, form, binary.span(), mutated);
+        }
+
+        if let BinOp::And(_) | BinOp::Or(_) = binary.op {
+            for operand in [&binary.left, &binary.right] {
+                self.drop_condition(operand, matches!(binary.op, BinOp::And(_)));
+            }
         }
         visit::visit_expr_binary(self, binary);
     }
@@ -352,6 +423,27 @@ fn has_let(expression: &Expr) -> bool {
     }
 }
 
+fn is_compound(condition: &Expr) -> bool {
+    matches!(condition, Expr::Binary(binary) if matches!(binary.op, BinOp::And(_) | BinOp::Or(_)))
+}
+
+/// Whether the block ends by leaving its function or its turn of a loop.
+fn leaves(block: &Block) -> bool {
+    let is_exit =
+        |last: &Expr| matches!(last, Expr::Return(_) | Expr::Break(_) | Expr::Continue(_));
+    matches!(block.stmts.last(), Some(Stmt::Expr(last, _)) if is_exit(last))
+}
+
+fn comparing_function(operator: &BinOp) -> Option<&'static str> {
+    Some(match operator {
+        BinOp::Lt(_) => "less",
+        BinOp::Le(_) => "at_most",
+        BinOp::Gt(_) => "greater",
+        BinOp::Ge(_) => "at_least",
+        _ => return None,
+    })
+}
+
 fn other_operator(operator: &BinOp) -> Option<(Rule, &'static str)> {
     Some(match operator {
         BinOp::Lt(_) => (Rule::Comparison, "<="),
@@ -386,8 +478,8 @@ mod tests {
     use super::*;
 
     fn changes(source: &str) -> Vec<(Rule, String)> {
-        let found = find(source).unwrap();
-        found.iter().map(|change| (change.rule, change.woven("C"))).collect()
+        let describe = |change: &Change| format!("{} => {}", change.original, change.mutated);
+        find(source).unwrap().iter().map(|change| (change.rule, describe(change))).collect()
     }
 
     #[test]
@@ -395,13 +487,13 @@ mod tests {
         let source = "fn f(a: u32) -> bool { go(); if a < 7 && ok(a.min(b)) { x = 1; } a == b }";
         let found = changes(source);
         for expected in [
-            (Rule::ReturnValue, " if C { return true; } "),
-            (Rule::StatementLeftOut, "if C {  } else { go(); }"),
-            (Rule::Comparison, "(if C { a <= 7 } else { a < 7 })"),
-            (Rule::Logic, "(if C { a < 7 || ok(a.min(b)) } else { a < 7 && ok(a.min(b)) })"),
-            (Rule::Bound, "(if C { a.max(b) } else { a.min(b) })"),
-            (Rule::Constant, "(if C { 8 } else { 7 })"),
-            (Rule::Comparison, "(if C { a != b } else { a == b })"),
+            (Rule::ReturnValue, " => return true;"),
+            (Rule::StatementLeftOut, "go(); => "),
+            (Rule::Comparison, "a < 7 => a <= 7"),
+            (Rule::Logic, "a < 7 && ok(a.min(b)) => a < 7 || ok(a.min(b))"),
+            (Rule::Bound, "a.min(b) => a.max(b)"),
+            (Rule::Constant, "7 => 8"),
+            (Rule::Comparison, "a == b => a != b"),
         ] {
             let expected = (expected.0, expected.1.to_string());
             assert!(found.contains(&expected), "{expected:?} is not in {found:#?}");
@@ -409,9 +501,29 @@ mod tests {
     }
 
     #[test]
+    fn each_part_of_a_condition_is_dropped_once() {
+        let source = "fn f() { if a && (b || c) && let Some(x) = y { go() } if d { return } \
+                      if e { go() } match x { _ if g => {} } }";
+        let mut found = changes(source);
+        found.retain(|(rule, _)| *rule == Rule::ConditionDropped);
+
+        let dropped = Vec::from_iter(found.iter().map(|(_, text)| text.as_str()));
+        let expected = [
+            "a => true",
+            "(b || c) => true",
+            "b => false",
+            "c => false",
+            "d => false",
+            "e => true",
+            "g => true",
+        ];
+        assert_eq!(dropped, expected);
+    }
+
+    #[test]
     fn swaps_neighbours_and_knows_what_waits() {
         let found = changes("async fn f() { a(); b().await?; }");
-        let swapped = "if C { b().await?; a(); } else { a(); b().await?; }".to_string();
+        let swapped = "a(); b().await?; => b().await?; a();".to_string();
         assert!(found.contains(&(Rule::StatementsSwapped, swapped)));
         assert!(found.iter().any(|(rule, _)| *rule == Rule::AwaitLeftOut));
     }
@@ -441,6 +553,6 @@ mod tests {
                       fn g(x: [u8; 4]) { let _ = [0u8; 9]; match x { 7 => {} _ => {} } }";
         let found = changes(source);
         assert!(found.iter().all(|(_, text)| !text.contains("go") && !text.contains("10")));
-        assert!(!found.iter().any(|(_, text)| text.contains("{ 8 }")));
+        assert!(!found.iter().any(|(_, text)| text.contains("=> 8")));
     }
 }

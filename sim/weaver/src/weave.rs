@@ -1,15 +1,16 @@
 //! Many changes in one copy of the source, each behind a number that the environment names when a
 //! program starts: all of them are compiled at once. Pure.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use crate::sites::Change;
+use crate::sites::{Change, Wrapping};
 
 /// Names the change that is in force; none when it is not set.
 pub const VARIABLE: &str = "OTTLA_MUTANT";
 
-/// Names a file: a process writes down the changes that it comes by, in force or not.
+/// Names a file: a process writes down the changes that would make a difference to it.
 pub const REACHED_VARIABLE: &str = "OTTLA_MUTANTS_REACHED";
 
 /// The module that the copy gets, beside its own ones.
@@ -46,14 +47,11 @@ impl Woven {
     }
 }
 
-/// Whether two changes cannot stand in one copy, because one replaces what the other changes.
+/// Whether two changes overlap, and neither lies within the other.
 fn collide(a: &Change, b: &Change) -> bool {
-    match (a.at.is_empty(), b.at.is_empty()) {
-        (true, true) => a.at == b.at,
-        (true, false) => b.at.contains(&a.at.start),
-        (false, true) => a.at.contains(&b.at.start),
-        (false, false) => a.at.start < b.at.end && b.at.start < a.at.end,
-    }
+    let crosses =
+        |a: &Range<usize>, b: &Range<usize>| a.start < b.start && b.start < a.end && a.end < b.end;
+    crosses(&a.at, &b.at) || crosses(&b.at, &a.at)
 }
 
 /// Takes changes in their order, as long as they do not collide, up to `count`, and numbers them
@@ -75,17 +73,57 @@ pub fn choose(candidates: impl Iterator<Item = (String, Change)>, count: usize) 
 
 /// Weaves `changes`, all of one file, into its `source`.
 pub fn weave(source: &str, changes: &[&Numbered]) -> Woven {
+    // Outer changes come first. A comparison is split into two arguments, so it is the innermost.
     let mut changes = changes.to_vec();
-    changes.sort_by_key(|numbered| numbered.change.at.start);
-    let (mut woven, mut copied) = (Woven::default(), 0);
-    for Numbered { number, change, .. } in changes {
-        assert!(change.at.start >= copied, "changes that collide are not chosen");
-        woven.text += &source[copied..change.at.start];
-        woven.push(*number, &change.woven(&format!("ottla_base::mutant::is({number})")));
-        copied = change.at.end;
+    changes.sort_by_key(|Numbered { change, .. }| {
+        (change.at.start, !change.at.is_empty(), Reverse(change.at.end), change.moves_bound())
+    });
+
+    let mut edits = Vec::new();
+    for (depth, Numbered { number, change, .. }) in (1..).zip(&changes) {
+        let Wrapping { before, within, after } = change.wrapping(*number);
+        let Range { start, end } = change.at;
+        let mut edit = |replaced, order, text: &str| {
+            edits.push(Edit { replaced, order, number: *number, text: text.to_owned() });
+        };
+
+        edit(start..start, depth, &before);
+        if let Some((operator, comma)) = within {
+            edit(operator, 0, comma);
+        }
+        if !after.is_empty() {
+            edit(end..end, -depth, after);
+        }
+    }
+    edits.sort_by_key(|edit| (edit.replaced.start, edit.order));
+
+    let mut woven = Woven::default();
+    let mut copied = 0;
+    for Edit { replaced, number, text, .. } in edits {
+        woven.text += &source[copied..replaced.start];
+        woven.push(number, &text);
+        copied = replaced.end;
     }
     woven.text += &source[copied..];
+
+    // The compiler's complaint about a missing statement points into that statement.
+    let is_left_out = |each: &&&Numbered| each.change.mutated.is_empty();
+    for Numbered { number, .. } in changes.iter().filter(is_left_out) {
+        let mut pieces = woven.places.iter_mut().filter(|(owner, _)| owner == number);
+        if let (Some((_, first)), Some((_, last))) = (pieces.next(), pieces.next()) {
+            first.end = last.start;
+        }
+    }
     woven
+}
+
+/// One piece of a change's wrapping.
+struct Edit {
+    replaced: Range<usize>,
+    /// Among the edits at one place. Inner wrappings end first, and outer ones begin first.
+    order: i32,
+    number: u32,
+    text: String,
 }
 
 /// The changes that the compiler complains of, by the bytes of the files that it names.
@@ -114,12 +152,26 @@ mod tests {
     }
 
     #[test]
-    fn changes_that_collide_are_not_chosen_together() {
-        let chosen = choose(candidates(), 100);
-        // Of the two return values one, the statement, and the comparison or its constant.
-        assert_eq!(chosen.len(), 3, "{chosen:#?}");
-        assert_eq!(chosen.iter().map(|each| each.number).collect::<Vec<_>>(), [1, 2, 3]);
+    fn only_changes_that_cross_are_not_chosen_together() {
+        assert_eq!(choose(candidates(), 100).len(), candidates().count());
         assert_eq!(choose(candidates(), 1).len(), 1);
+
+        let found = find("fn f() { a()?; b()?; c()?; }").unwrap();
+        let chosen = choose(found.iter().map(|change| (String::new(), change.clone())), 100);
+        assert_eq!(chosen.len(), found.len() - 1, "of two swaps of b, one is left out");
+    }
+
+    #[test]
+    fn changes_nest() {
+        let source = "fn f() { if a < b { go(); } }";
+        let found = find(source).unwrap().into_iter().map(|change| (String::new(), change));
+        let chosen = choose(found, 100);
+
+        let woven = weave(source, &Vec::from_iter(&chosen));
+
+        let expected = "fn f() { if (is(1) != (dropped(2, true, less(3, &(a ), &( b))))) \
+                        { if is(4) {  } else { go(); } } }";
+        assert_eq!(woven.text.replace("ottla_base::mutant::", ""), expected);
     }
 
     #[test]
@@ -127,14 +179,13 @@ mod tests {
         let chosen = choose(candidates(), 100);
         let woven = weave(SOURCE, &chosen.iter().collect::<Vec<_>>());
         syn::parse_file(&woven.text).unwrap();
-        for (number, place) in &woven.places {
-            assert!(woven.text[place.clone()].contains(&format!("is({number})")));
-        }
-        let at = woven.places[1].1.clone();
+
+        let (number, at) = woven.places[1].clone();
+        assert!(woven.text[at.clone()].contains(&format!("is({number})")));
         let file = BTreeMap::from([("src/a.rs".to_string(), woven)]);
         let middle = at.start + 3..at.start + 4;
         let blamed = blamed(&file, &[("src/a.rs".to_string(), middle), ("src/b.rs".into(), 0..9)]);
-        assert_eq!(blamed.len(), 1);
+        assert_eq!(blamed, BTreeSet::from([number]));
     }
 
     #[test]

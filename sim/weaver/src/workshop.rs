@@ -12,8 +12,9 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
+use crate::generated::{Changes, key};
 use crate::patch::{PATCHES_DIR, Patch};
-use crate::weave::Woven;
+use crate::weave::{Numbered, Woven};
 use crate::{at_path, compiler};
 
 /// The names of the packages, and of their programs.
@@ -102,6 +103,26 @@ impl Workshop {
     fn features(&self) -> String {
         let kept = || fs::read_to_string(self.dir.join("features")).unwrap_or_default();
         self.features.clone().unwrap_or_else(kept)
+    }
+
+    /// The numbers of the changes that the compiler has refused in an earlier build.
+    pub fn refused_in(&self, changes: &Changes) -> BTreeSet<u32> {
+        let kept = fs::read_to_string(self.dir.join("refused")).unwrap_or_default();
+        let is_kept = |each: &&Numbered| {
+            let name = key(&each.path, &each.change);
+            kept.lines().any(|line| line == name)
+        };
+        changes.all.iter().filter(is_kept).map(|each| each.number).collect()
+    }
+
+    pub(crate) fn keep_refused(
+        &self,
+        changes: &Changes,
+        numbers: &BTreeSet<u32>,
+    ) -> Result<(), String> {
+        let refused = changes.all.iter().filter(|each| numbers.contains(&each.number));
+        let lines = refused.map(|each| key(&each.path, &each.change) + "\n");
+        write(&self.dir.join("refused"), String::from_iter(lines).as_bytes())
     }
 
     /// Where `cargo weave` leaves the programs.

@@ -1,16 +1,14 @@
-//! Changes that change nothing: somebody looked at each and wrote down why.
+//! Changes that do no harm, each with its reason. The judgements are model-labelled.
 //!
 //! `sim/mutants/equivalent.txt` has a line for each: `FILE | FUNCTION | BEFORE => AFTER | WHY`. Line
 //! numbers would not outlive the next change of the file.
 
 use std::collections::BTreeSet;
 
+use ottla_weaver::generated::key;
 use ottla_weaver::sites::Change;
 
 const FILE: &str = "sim/mutants/equivalent.txt";
-
-/// Of the words that stand in the list.
-const WORDS_MAX: usize = 100;
 
 #[derive(Debug, Default)]
 pub struct Equivalents(BTreeSet<String>);
@@ -36,21 +34,6 @@ impl Equivalents {
     pub fn has(&self, path: &str, change: &Change) -> bool {
         self.0.contains(key(path, change).trim_end())
     }
-}
-
-/// How the list names a change.
-pub fn key(path: &str, change: &Change) -> String {
-    words(path, change, &format!("{}{}", change.before, change.original))
-}
-
-pub fn words(path: &str, change: &Change, original: &str) -> String {
-    let Change { function, mutated, .. } = change;
-    format!("{path} | {function} | {} => {}", short(original), short(mutated))
-}
-
-fn short(code: &str) -> String {
-    let words: Vec<&str> = code.split_whitespace().collect();
-    words.join(" ").replace('|', "¦").chars().take(WORDS_MAX).collect()
 }
 
 #[cfg(test)]

@@ -7,12 +7,15 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::sync::{Mutex, MutexGuard};
+use std::time::Instant;
 
 use super::reached::Reached;
 use super::report::{Judged, Noticed};
 use crate::prng::{Prng, Subsystem};
 
-/// The group of a change doubles with each run that it has passed, up to this.
+/// A change runs alone at first, because a group may fail where none of its members does. Its
+/// group doubles with every so many runs that it has passed.
+const RUNS_PER_DOUBLING: u32 = 2;
 const GROUP_LEN_MAX: usize = 64;
 
 pub struct Pool(Mutex<Vec<Judged>>);
@@ -30,11 +33,39 @@ impl Pool {
         self.lock().iter().filter(|judged| judged.noticed.is_none()).count()
     }
 
+    /// The numbers and the names of the changes that nothing has noticed yet.
+    pub fn unnoticed_keys(&self) -> Vec<(u32, String)> {
+        let all = self.lock();
+        let unnoticed = all.iter().filter(|judged| judged.noticed.is_none());
+        unnoticed.map(|judged| (judged.number, judged.key.clone())).collect()
+    }
+
+    /// The names of the changes that the simulator has noticed, each with its command.
+    pub fn catches(&self) -> Vec<(String, String)> {
+        let catch = |judged: &Judged| match judged.noticed.as_ref()? {
+            Noticed::Simulator { command, .. } => Some((judged.key.clone(), command.clone())),
+            Noticed::Tests { .. } => None,
+        };
+        self.lock().iter().filter_map(catch).filter(|(_, command)| !command.is_empty()).collect()
+    }
+
     /// Tries the unnoticed changes that a seed or a test comes by. `run` gets the numbers of those that are to
     /// be in force, with commas between them.
     pub fn judge(&self, reached: &Reached, shuffle: u64, run: impl Fn(&str) -> Option<Noticed>) {
+        self.judge_until(reached, shuffle, None, run);
+    }
+
+    /// As `judge`. No further run begins after the deadline.
+    pub fn judge_until(
+        &self,
+        reached: &Reached,
+        shuffle: u64,
+        deadline: Option<Instant>,
+        run: impl Fn(&str) -> Option<Noticed>,
+    ) {
+        let has_time = || deadline.is_none_or(|deadline| Instant::now() < deadline);
         let mut groups = self.groups(reached, shuffle);
-        while let Some(mut group) = groups.pop() {
+        while let Some(mut group) = groups.pop().filter(|_| has_time()) {
             // Another job may have noticed some meanwhile.
             group.retain(|&at| self.lock()[at].noticed.is_none());
             if group.is_empty() {
@@ -58,7 +89,8 @@ impl Pool {
         let mut open = vec![];
         for (at, judged) in self.lock().iter().enumerate() {
             if judged.noticed.is_none() && reached.has(judged.number) {
-                let len_max = 2usize.saturating_pow(judged.runs).min(GROUP_LEN_MAX);
+                let len_max =
+                    2usize.saturating_pow(judged.runs / RUNS_PER_DOUBLING).min(GROUP_LEN_MAX);
                 open.push((len_max, prng.next_u64(), at));
             }
         }
@@ -84,7 +116,7 @@ mod tests {
 
     /// The changes of a hundred that are noticed, and the runs that this took.
     fn noticed(fails: impl Fn(&[&str]) -> bool) -> (Vec<u32>, u32) {
-        let all = (1..=100).map(|number| Judged { number, runs: 9, ..judged("src/log.rs", None) });
+        let all = (1..=100).map(|number| Judged { number, runs: 12, ..judged("src/log.rs", None) });
         let (pool, runs) = (Pool::new(all.collect()), Cell::new(0));
         pool.judge(&Reached((1..=60).collect()), 1, |numbers| {
             runs.set(runs.get() + 1);

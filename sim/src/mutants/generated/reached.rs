@@ -1,4 +1,5 @@
-//! Which changes a process comes by. One that does not cannot notice them, so nobody has to wait for it.
+//! The changes that would make a difference to a process. It cannot notice the others, so nobody
+//! has to wait for it.
 
 #![allow(clippy::disallowed_methods)]
 

@@ -1,21 +1,31 @@
 //! What became of generated changes: a line for each, a table by layer, the survivors in full.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use ottla_weaver::generated::{area_of, key};
 use ottla_weaver::sites::Rule;
 use ottla_weaver::weave::Numbered;
 use serde::{Deserialize, Serialize};
 
-use super::equivalent::{Equivalents, key};
+use super::equivalent::Equivalents;
 use super::path_from_layer;
 
 /// Who noticed a change.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Noticed {
-    Simulator { by: String, seed: u64 },
-    Tests { first_failed: String },
+    Simulator {
+        by: String,
+        seed: u64,
+        /// The arguments of the simulator that show it.
+        #[serde(default)]
+        command: String,
+    },
+    Tests {
+        first_failed: String,
+    },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -28,7 +38,7 @@ pub struct Judged {
     pub key: String,
     /// Whether that list has it. It is judged like the others, because the list may be wrong.
     pub is_listed: bool,
-    /// Simulated runs and tests that came by the change, and passed.
+    /// The simulated runs and tests to which the change would make a difference, and which passed.
     pub runs: u32,
     /// `None`: nobody. It is equivalent, or a check is missing.
     pub noticed: Option<Noticed>,
@@ -62,8 +72,8 @@ impl Judged {
     pub fn line(&self) -> String {
         let Judged { number, path, line, rule, key, is_listed, runs, noticed } = self;
         let noticed = match noticed {
-            Some(Noticed::Simulator { by, seed }) => {
-                format!("simulator, {by} with seed {seed} after {runs} others")
+            Some(Noticed::Simulator { by, command, .. }) => {
+                format!("simulator, {by} in `{command}` after {runs} others")
             }
             Some(Noticed::Tests { first_failed }) => format!("tests, {first_failed}"),
             None => format!("NOT NOTICED in {runs} runs that come by"),
@@ -73,9 +83,10 @@ impl Judged {
         format!("{number}: {path}:{line} {rule:?}: {change}: {noticed}{listed}")
     }
 
+    /// Its area of the core, or else its layer.
     fn layer(&self) -> &str {
         let below = path_from_layer(&self.path);
-        below.split(['/', '.']).next().unwrap_or(below)
+        area_of(&self.path).or(below.split(['/', '.']).next()).unwrap_or(below)
     }
 }
 
@@ -119,7 +130,7 @@ impl Summary {
                 }
             }
         }
-        let mut text = format!("{} seeds from {} on\n\n", self.seeds, self.first_seed);
+        let mut text = format!("{} trials, with seeds from {} on\n\n", self.seeds, self.first_seed);
         text += "| layer | changes | equivalent | simulator | tests | not noticed |\n";
         text += "|---|---|---|---|---|---|\n";
         for (layer, Counts { all, simulator, tests, equivalent }) in layers {
@@ -132,10 +143,12 @@ impl Summary {
                 percent(tests)
             );
         }
-        text += "\nNot noticed: each is equivalent (then it belongs into the list of those), or a \
-                 check is missing\n";
-        for judged in self.missed() {
-            let Judged { number, line, runs, key, .. } = judged;
+        text += "\nNot noticed, the most triggered first. Each needs a check, or its condition can \
+                 go, or it is harmless\n";
+
+        let mut missed = Vec::from_iter(self.missed());
+        missed.sort_by_key(|judged| Reverse(judged.runs));
+        for Judged { number, line, runs, key, .. } in missed {
             text += &format!("  {number}: line {line}, {runs} runs: {key}\n");
         }
         text
@@ -180,7 +193,7 @@ pub mod tests {
             judged("src/storage/log/append.rs", Some(caught)),
             judged("src/storage/log.rs", None),
             Judged { is_listed: true, ..judged("src/storage/log/append.rs", None) },
-            judged("src/broker/api/fetch.rs", None),
+            Judged { runs: 4, ..judged("src/broker/api/fetch.rs", None) },
         ];
         let text = Summary { first_seed: 1, seeds: 3, refused: 0, judged }.text();
         assert!(text.contains("| log | 3 | 1 | 0 (0 %) | 1 (50 %) | 1 (50 %) |"), "{text}");
@@ -188,5 +201,6 @@ pub mod tests {
             text.contains("| together | 4 |") && text.contains("src/storage/log.rs | f | a => b")
         );
         assert!(!text.contains("append.rs"));
+        assert!(text.find("api/fetch.rs") < text.find("storage/log.rs"), "{text}");
     }
 }
