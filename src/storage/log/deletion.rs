@@ -54,6 +54,20 @@ pub struct SegmentDeletion<E: Env> {
     next: Offset,
 }
 
+/// Syncs the producer snapshot at `base`, before the batches below it go. Then only it has their
+/// producers.
+pub(super) async fn sync_producers<E: Env>(
+    env: &E,
+    dir: &Path,
+    base: Offset,
+) -> Result<(), WriteError> {
+    match env.disk().open(&segment_path(dir, base, FileKind::Snapshot), Open::Existing) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(WriteError::of_write(error)),
+        Ok(snapshot) => snapshot.sync().await.map_err(WriteError::of_sync),
+    }
+}
+
 impl<E: Env> SegmentDeletion<E> {
     /// Begins the deletion of the first `count` segments.
     pub(super) fn new(segments: &Segments<E>, count: usize) -> SegmentDeletion<E> {
@@ -153,7 +167,7 @@ impl<E: Env> SegmentDeletion<E> {
     pub async fn rename_files(&self) -> Result<(), WriteError> {
         // A power loss may end the deletion at any segment, which then is the first one.
         for &base in self.bases[1..].iter().chain([&self.next]) {
-            self.sync_producers(base).await?;
+            sync_producers(&self.env, &self.dir, base).await?;
         }
 
         // By the old index of a compaction, a start tells a lost segment from one that is deleted here.
@@ -183,19 +197,6 @@ impl<E: Env> SegmentDeletion<E> {
         match self.env.disk().rename(&from, &deleted_segment_path(&self.dir, base, kind)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             renamed => renamed.map_err(WriteError::of_write),
-        }
-    }
-
-    /// Syncs the producer snapshot. Afterwards only this snapshot has the producers of the deleted records.
-    async fn sync_producers(&self, base: Offset) -> Result<(), WriteError> {
-        match self
-            .env
-            .disk()
-            .open(&segment_path(&self.dir, base, FileKind::Snapshot), Open::Existing)
-        {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            Err(error) => Err(WriteError::of_write(error)),
-            Ok(snapshot) => snapshot.sync().await.map_err(WriteError::of_sync),
         }
     }
 

@@ -18,6 +18,7 @@ use crate::log::cleaner::replacement::SegmentReplacement;
 use crate::log::cleaner::throttle::Throttle;
 use crate::log::cleaner::transactions::Transactions;
 use crate::log::cleaner::{CleanError, CleanerOptions};
+use crate::log::deletion::sync_producers;
 use crate::log::read::{LogView, ReadError, SegmentView};
 use crate::log::scan::{BatchScanner, Step};
 use crate::log::segment::Measured;
@@ -46,6 +47,9 @@ impl<E: Env> LogCleaning<E> {
     /// Writes the next cleaned segment. `None` at the end of what is cleaned.
     pub async fn next_segment(&mut self) -> Result<Option<SegmentReplacement<E>>, CleanError> {
         if self.filter.is_none() {
+            // A roll at the recovery point may have come after the checkpoint.
+            sync_producers(&self.view.env, &self.view.dir, self.range.end).await?;
+
             let filter = self.map_keys().await?;
             self.filter = Some(filter);
         }

@@ -519,6 +519,27 @@ fn recovery_keeps_the_gaps_of_the_leader_and_ends_the_log_where_a_segment_was_lo
 }
 
 #[test]
+fn a_power_loss_after_a_cleaning_up_to_the_recovery_point_keeps_the_producers() {
+    run(async {
+        let env = memory();
+        let (mut log, _) = open(&env, &compacted(), unclean(Offset(0))).await.unwrap();
+        for sequence in 0..3 {
+            append(&mut log, &numbered(Some((1, sequence)), 1, 100, 0));
+        }
+        sync(&mut log).await;
+        checkpoint(&mut log).await;
+
+        log.roll(log.end(), 0).unwrap();
+        clean(&mut log, 0).await.unwrap();
+        assert_eq!(all(&log).await.len(), 1);
+
+        let path = segment_path(Path::new(DIR), Offset(3), FileKind::Snapshot);
+        let snapshot = crate::log::producer_snapshot::encode(log.producers());
+        assert_eq!(env.disk().after_power_loss(|_| 0).contents(&path), Some(snapshot.to_vec()));
+    });
+}
+
+#[test]
 fn a_crash_after_a_truncation_to_the_cleaned_batches_keeps_their_producers() {
     run(async {
         let env = memory();
