@@ -240,7 +240,7 @@ impl Raft {
             Some(leader) if self.voters().get(leader).is_some() => {
                 self.follow(leader, now, effects);
             }
-            _ if voted_for_me && self.may_stand() && self.restart.is_none() => {
+            None if voted_for_me && self.may_stand() && self.restart.is_none() => {
                 self.role = self.candidate(now, 0)
             }
             _ => {}

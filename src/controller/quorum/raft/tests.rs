@@ -109,6 +109,7 @@ fn starts_as_the_file_allows_and_never_as_leader() {
         (state(6, Some(2), Some(3)), 6, "follower"),
         (state(6, Some(2), Some(1)), 6, "follower"),
         (state(6, Some(9), None), 6, "unattached"),
+        (state(6, Some(9), Some(1)), 6, "unattached"),
         // The log knows of a later epoch than the file: its vote and leader are of the past.
         (state(3, Some(1), None), 4, "unattached"),
         (state(3, None, Some(1)), 4, "unattached"),
