@@ -190,6 +190,11 @@ fn elect(
         record = elect_on_new_disk(context, broker_presence, topic, index);
     }
 
+    // A leader that stops serves until it has a successor. Only the preferred one may replace it here.
+    if election == Election::Preferred && partition.leader.is_some() {
+        record.take_if(|record| partition.replicas.first() != Some(&NodeId(record.leader)));
+    }
+
     record.map(MetadataRecord::from).ok_or_else(|| match election {
         Election::Preferred => {
             let message = "The preferred leader was not available.";

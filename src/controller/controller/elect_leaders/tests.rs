@@ -79,6 +79,26 @@ fn a_preferred_leader_with_stale_metadata_is_passed_over_until_it_catches_up() {
 }
 
 #[test]
+fn a_leader_that_waits_for_its_successor_keeps_its_partition() {
+    let mut controller = TestController::with_brokers(2);
+    controller.create("t", &[&[2, 1]]);
+    let topic_id = controller.topic("t").id;
+    let moved =
+        PartitionChangeRecord { topic_id, partition_id: 0, leader: 1, ..Default::default() };
+    controller.apply(&[moved.into()]);
+
+    // Broker 2 is silent for over half a session, so it is only expected.
+    controller.pass(5);
+    let mut stop = controller.heartbeat_of(1);
+    stop.want_shut_down = true;
+    controller.handle(&stop);
+    assert_eq!(controller.partition("t", 0).leader, Some(NodeId(1)));
+
+    assert_eq!(controller.with_context(|context| balance(context, |_| true)), []);
+    assert_eq!(elect(&mut controller, 0, "t", 0).0, 80);
+}
+
+#[test]
 fn an_unclean_election_is_for_partitions_without_a_leader() {
     let mut controller = controller();
     assert_eq!(elect(&mut controller, 1, "t", 0).0, 84);
