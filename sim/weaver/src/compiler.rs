@@ -17,8 +17,11 @@ pub fn errors(output: &[u8]) -> (Vec<Place>, String) {
             continue;
         }
         text += message["rendered"].as_str().unwrap_or_default();
-        for span in message["spans"].as_array().into_iter().flatten() {
-            places.extend(place(span));
+
+        // Of a moved value, only a note names the assignment that was left out.
+        let notes = items(&message["children"]).filter(|child| child["level"] == "note");
+        for part in [message].into_iter().chain(notes) {
+            places.extend(items(&part["spans"]).filter_map(place));
         }
     }
     (places, text)
@@ -29,6 +32,10 @@ pub fn test_programs(output: &[u8]) -> Vec<PathBuf> {
     let is_test = |message: &Value| message["profile"]["test"] == true;
     let program = |message: Value| Some(PathBuf::from(message["executable"].as_str()?));
     lines(output).filter(is_test).filter_map(program).collect()
+}
+
+fn items(array: &Value) -> impl Iterator<Item = &Value> {
+    array.as_array().into_iter().flatten()
 }
 
 fn place(span: &Value) -> Option<Place> {

@@ -48,6 +48,15 @@ const AREAS: [(&str, &[&str]); 5] = [
     ("journal", &["storage/directory/journal", "storage/directory/flusher"]),
 ];
 
+/// The borrow checker needs the statements that begin so. The build would find that out by itself,
+/// but each refusal makes it compile a crate again.
+const NEEDED_BY_COMPILER: [&str; 4] = [
+    "drop(",
+    "logs = shared.take_waiting(",
+    "next = scan.on_read(",
+    "shared.queue().queued.splice(",
+];
+
 /// Of the code in the name of a change.
 const CHARS_MAX: usize = 100;
 
@@ -104,9 +113,11 @@ fn is_for_core(change: &Change) -> bool {
         Rule::ConditionNegated | Rule::ConditionDropped => true,
         Rule::Comparison => change.moves_bound(),
         Rule::StatementLeftOut | Rule::AwaitLeftOut => {
-            // Assertions and probes only watch the broker, and a missing `drop` seldom compiles.
+            // Assertions and probes only watch the broker.
             let text = &change.original;
-            text != "self.check();" && !text.contains("probe") && !text.starts_with("drop(")
+            let is_idle = text == "self.check();" || text.contains("probe");
+            let is_needed = NEEDED_BY_COMPILER.iter().any(|start| text.starts_with(start));
+            !is_idle && !is_needed
         }
         _ => false,
     }

@@ -11,7 +11,7 @@ use syn::{Block, Signature};
 use crate::at_path;
 use crate::generated::Changes;
 use crate::patch::{PATCHES_DIR, Patch};
-use crate::weave::{SWITCH, Woven, blamed, weave};
+use crate::weave::{SWITCH, Woven, blamed, blamed_between, weave};
 use crate::workshop::{Build, Goal, Workshop};
 
 /// Lower numbers are for generated changes.
@@ -86,6 +86,9 @@ impl Bugs {
 
             // An error in a generated change may point at a planted bug beside it, so those go first.
             let mut blamed = blamed(&woven, &places);
+            if blamed.is_empty() {
+                blamed = blamed_between(&woven, &places);
+            }
             let blamed_bugs = blamed.split_off(&FIRST_NUMBER);
             if blamed.is_empty() {
                 return Err(self.refusal(&blamed_bugs, &text));

@@ -140,6 +140,20 @@ pub fn blamed(
     numbers
 }
 
+/// The changes between two neighbouring places of the complaints. The borrow checker names where a
+/// borrow begins and where it hurts, and not the missing statement that would have ended it.
+pub fn blamed_between(
+    woven: &BTreeMap<String, Woven>,
+    complaints: &[(String, Range<usize>)],
+) -> BTreeSet<u32> {
+    let pairs = complaints.windows(2).filter(|pair| pair[0].0 == pair[1].0);
+    let between = pairs.map(|pair| {
+        let [(path, one), (_, other)] = pair else { unreachable!("a window has two") };
+        (path.clone(), one.start.min(other.start)..one.end.max(other.end))
+    });
+    blamed(woven, &Vec::from_iter(between))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
