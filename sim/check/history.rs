@@ -54,6 +54,8 @@ pub struct Conditions {
     pub replicas_keep_up: bool,
     /// Partitions had other leaders meanwhile, and the history does not say when.
     pub leaders_change: bool,
+    /// The order of an administrator's requests is not judged, because that needs excuses.
+    pub is_gate: bool,
     pub excuses: BTreeSet<Excuse>,
 }
 
@@ -105,7 +107,9 @@ pub fn check(history: &[Entry], rules: &Conditions) -> Result<Summary, Violation
     fault_free::check(&tables, rules)?;
     check_logs(&tables, rules, &mut summary)?;
     deletions::check(&tables, rules, &mut summary.cases)?;
-    admin::check(&tables, rules, &mut summary)?;
+    if !rules.is_gate {
+        admin::check(&tables, rules, &mut summary)?;
+    }
     transactions::check(history)?;
     count(&tables, &mut summary);
     Ok(summary)

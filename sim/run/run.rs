@@ -512,6 +512,7 @@ fn conditions(plan: &Plan) -> Conditions {
         fault_free: plan.is_fault_free() && plan.moves.is_empty() && is_patient,
         power_failed: has_lost_power && (is_cluster || is_relaxed),
         clock_jumped: plan.has_wall_jumps(),
+        is_gate: plan.is_gate,
         replicas_keep_up: plan.faults.is_empty()
             && plan.moves.is_empty()
             && !plan.has_dynamic_voters()
