@@ -5,16 +5,7 @@
 //! operator. The copy also has a `StateChecker`. That of the source follows only the metadata,
 //! because a source may lose committed records.
 //!
-//! A consumer cannot see everything, so there are four excuses, each with its cause in the run:
-//!
-//! - A difference is not found once the source has deleted or compacted the last copied batch.
-//! - The source's end does not bind a round or a promotion while one of its running nodes has not
-//!   heard of the partition's leader: that node may answer with an older end.
-//! - Nor does that end bind them if the source has lost committed records, or the whole topic.
-//! - The copy follows a deletion that the source's next leader may never hear of. `verify` then
-//!   rightly reports records that only the source has.
-//!
-//! MI6 and MI7 also do not bind a topic that the mirror has told the operator it goes on without.
+//! A consumer cannot see everything, so there are excuses. `invariants/causes.rs` lists them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -31,6 +31,8 @@
 //!   A term ended, or a node of the cluster lost its power or a sync in the run.
 //! - **`flush.messages` above 1**. Excused: A lost batch that was not synced. Cause: A power loss
 //!   or a failed sync in the run.
+//! - **`flush.messages` above 1**. Excused: A last copy that is removed. Cause: The same, and the
+//!   topic has that option, or the node that removes the copy.
 //! - **A clock jumps, or the leader changes**. Excused: A LogAppendTime that falls. Cause: A clock
 //!   jumped in the run, or a term ended.
 //! - **A tiered log's leader restarts**. Excused: A lower start than it has named. Cause: The
@@ -47,6 +49,36 @@
 //!   Cause: The leader's first segment had vanished.
 //! - **`log-start-offset-checkpoint` is missing**. Excused: The answers after that start, in the
 //!   sweep. Cause: The file was removed or emptied.
+//!
+//! The checks of the broker's inside have these further excuses. They cost a user nothing that the
+//! fault model promises, so they have no row there.
+//!
+//! - `run/operator.rs`. Excused: A stop without the mark of a clean one. Cause: A call of this disk
+//!   has failed, its files are damaged, or the clocks have leaped during the stop.
+//! - `run/error_lines.rs`. Excused: An ERROR line. Cause: The node has met the `logging::cause` that
+//!   the line names, or a file was damaged in the run.
+//! - `check/strays.rs`. Excused: A stray log that stays. Cause: The metadata log has lost its
+//!   removal, the partition had no leader or an unclean election, or an earlier process renamed it.
+//! - `check/state/expired_fetches.rs`. Excused: A fetch that is woken late. Cause: It was reading a
+//!   large file, its disk was slow, or its process was paused.
+//! - `check/state/deleted_records.rs`. Excused: A follower below a deleted offset. Cause: It is
+//!   outside the ISR, has had that start, and has begun again at the first offset of a batch.
+//! - `check/progress.rs`. Excused: A party that waits or is set back. Cause: A timer that the faults
+//!   have left behind still runs.
+//! - `workload/monitor.rs`, `workload/schemas.rs`. Excused: An HTTP request without a response.
+//!   Cause: The faults have not ended.
+//! - `explore/replicas.rs`. Excused: A complete replica that lacks committed records. Cause: Its
+//!   disk may lose records, it waits for a peer before it leads, and another one has them.
+//!
+//! A mirror has these, in `check/mirror.rs`:
+//!
+//! - A difference is not found once the source has deleted or compacted the last copied batch.
+//! - The source's end does not bind a round or a promotion while one of its running nodes has not
+//!   heard of the partition's leader: that node may answer with an older end.
+//! - Nor does that end bind them if the source has lost committed records, or the whole topic.
+//! - The copy follows a deletion that the source's next leader may never hear of. `verify` then
+//!   rightly reports records that only the source has.
+//! - MI6 and MI7 do not bind a topic that the mirror has told the operator it goes on without.
 //!
 //! Four things are no excuses, because Kafka's protocol specifies them:
 //!
