@@ -25,6 +25,14 @@ use crate::types::Offset;
 /// all logs after an upgrade, and followers truncate by the newest entries.
 const UNRECORDED_ENTRIES_COMPARED: usize = 4;
 
+/// Why the file is compared with the batches.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Doubt {
+    WrongChecksum,
+    /// Kafka may have begun such a file after the first batches of its log.
+    NoChecksum,
+}
+
 impl<E: Env> Opening<'_, E> {
     /// The entries of the file. There are none if the batches contradict them.
     pub(super) async fn checked_epochs(
@@ -40,9 +48,9 @@ impl<E: Env> Opening<'_, E> {
         let is_wrong = if recorded.epochs.is_some() {
             // An earlier start would pass for lost segments.
             in_file.truncate_start(segments[0].0);
-            self.contradicting_batches(&in_file, usize::MAX, segments).await? > 0
+            self.contradicting_batches(&in_file, Doubt::WrongChecksum, segments).await? > 0
         } else {
-            self.contradicting_batches(&in_file, UNRECORDED_ENTRIES_COMPARED, segments).await? > 1
+            self.contradicting_batches(&in_file, Doubt::NoChecksum, segments).await? > 1
         };
         if is_wrong {
             warn_rebuilt(&self.dir.join(LEADER_EPOCH_FILE));
@@ -54,7 +62,7 @@ impl<E: Env> Opening<'_, E> {
     async fn contradicting_batches(
         &self,
         epochs: &LeaderEpochs,
-        entries_max: usize,
+        doubt: Doubt,
         segments: &[(Offset, SegmentFiles)],
     ) -> io::Result<usize> {
         // After a crash the file is only valid below the recovery point.
@@ -63,6 +71,10 @@ impl<E: Env> Opening<'_, E> {
             false => self.known.recovery_point,
         };
         let valid = self.known.log_start.max(segments[0].0)..end;
+        let entries_max = match doubt {
+            Doubt::WrongChecksum => usize::MAX,
+            Doubt::NoChecksum => UNRECORDED_ENTRIES_COMPARED,
+        };
         let mut offsets = VecDeque::from([Offset(end.0 - 1)]);
         for entry in epochs.entries().iter().rev().take(entries_max) {
             offsets.extend([entry.start, Offset(entry.start.0 - 1)]);
@@ -81,7 +93,7 @@ impl<E: Env> Opening<'_, E> {
             let segment = view.segment_for(offset);
             let (log, size) = view.open_log(&segment)?;
             let batch = match view.position(&segment, &log, size, offset).await {
-                Ok(Some((_, batch))) if batch.last_offset() < end => batch,
+                Ok(Some((_, batch))) if batch.base_offset() < end => batch,
                 Err(ReadError::Io(error)) => return Err(error),
                 Ok(_) | Err(_) => continue,
             };
@@ -89,7 +101,8 @@ impl<E: Env> Opening<'_, E> {
             let found = batch.leader_epoch();
             let is_possible = (0..=self.epoch_max().0).contains(&found.0);
             let stated = epochs.epoch_for_offset(offset.max(batch.base_offset()));
-            if is_possible && stated.is_some_and(|stated| stated != found) {
+            let must_cover = doubt == Doubt::WrongChecksum && !epochs.entries().is_empty();
+            if is_possible && stated.map_or(must_cover, |stated| stated != found) {
                 // A wrong entry also contradicts a neighbour of the batch, and a wrong batch does not.
                 if contradicting.is_empty() {
                     let neighbours = [Offset(batch.base_offset().0 - 1), batch.next_offset()];

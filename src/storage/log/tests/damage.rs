@@ -229,6 +229,20 @@ fn two_batches_overrule_a_file_of_epochs_without_a_checksum() {
 }
 
 #[test]
+fn a_file_of_epochs_that_begins_too_late_is_rebuilt() {
+    run(async {
+        let mut stored = Stored::new().await;
+        let right = stored.open(true).await.epochs().clone();
+
+        let file =
+            stored.files.iter_mut().find(|(path, _)| path.ends_with("leader-epoch-checkpoint"));
+        file.unwrap().1 = b"0\n1\n0 900\n".to_vec();
+
+        assert_eq!(stored.open(true).await.epochs(), &right);
+    });
+}
+
+#[test]
 fn a_check_restores_the_indexes_of_a_log_in_use() {
     run(async {
         let mut log = Stored::new().await.open(true).await;
