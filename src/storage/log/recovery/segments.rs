@@ -556,7 +556,9 @@ impl<E: Env> Opening<'_, E> {
             let path = segment_path(self.dir, loaded.base, FileKind::Log);
             let log = self.env.disk().open(&path, Open::Existing)?;
             log.set_len(loaded.size)?;
-            log.sync().await?;
+
+            // After a failed sync the next start must cut again, and not trust the length in memory.
+            log.sync().await.inspect_err(|_| _ = log.set_len(loaded.size + 1))?;
             loaded.file_bytes = loaded.size;
         }
         Ok(cut)
