@@ -8,7 +8,8 @@
 //! Start at `search`, then read `elections`, a small world. The search needs no scheduler and no
 //! simulated disk, and shares only `sim/invariants` and the random numbers with the random runs.
 //! Only `log` and `journal`, whose walks need a disk, run in the simulated world. `aging` has walks
-//! of the coordinators in which time passes, and their state expires.
+//! of the coordinators in which time passes, and their state expires. The walks of `specification`
+//! ask whether each decision had its reason, and came when it was due.
 //!
 //! The search takes the cores out of the cluster. They are the types that run in production. Their
 //! drivers are not: the search has small ones of its own, with a list for a log and a set of
@@ -152,6 +153,7 @@ mod queue;
 mod quorum;
 mod replicas;
 mod search;
+mod specification;
 mod steps;
 mod store;
 mod transactions;
@@ -181,6 +183,9 @@ pub struct Arguments {
     /// Only the walks of three real logs with the flusher and the journal of their directory
     #[arg(long, requires = "walks")]
     journal: bool,
+    /// Only the walks that compare the controller, a leader and a voter with their specification
+    #[arg(long, requires = "walks")]
+    specification: bool,
     /// Only this scope of the quorum, such as `epochs=2,timeouts=3,writes=1`
     #[arg(long)]
     quorum: Option<quorum::Scope>,
@@ -282,6 +287,7 @@ impl Arguments {
         self.coordinators
             || self.log
             || self.journal
+            || self.specification
             || all_tasks(self).iter().any(|task| task.is_chosen)
     }
 

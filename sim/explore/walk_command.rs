@@ -113,6 +113,12 @@ fn tasks(arguments: &Arguments) -> Vec<Task> {
         seeds: seeds.clone(),
         walk: Box::new(super::journal::walk_all),
     });
+    tasks.push(Task {
+        name: "--specification".to_owned(),
+        is_chosen: arguments.specification,
+        seeds: seeds.clone(),
+        walk: Box::new(super::specification::walk_all),
+    });
 
     if tasks.iter().any(|task| task.is_chosen) {
         tasks.retain(|task| task.is_chosen);
