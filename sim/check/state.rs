@@ -60,7 +60,7 @@ mod fetches;
 mod files;
 mod flipped_batches;
 pub mod image;
-mod indexes;
+pub mod indexes;
 mod journal;
 mod metadata;
 mod milestones;

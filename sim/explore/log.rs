@@ -15,19 +15,23 @@
 //! what is due. Some steps also read the records back, with both isolation levels and by time. A
 //! violation is printed with its last 60 steps.
 //!
-//! These walks are among the usual ones. Their disk never fails, they never empty a log that has
-//! records, and the checkpoint files of the log directory are not real.
+//! In some lives a call of the disk fails, or the disk is full. After each recovery and truncation,
+//! `crashed_copy` judges what a power cut at that moment would leave.
+//!
+//! These walks are among the usual ones. They never empty a log that has records, and the
+//! checkpoint files of the log directory are not real.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use ottla::env::erased::DynEnv;
 use ottla_sim_world::disk::damage::{FileDamage, FileKind};
+use ottla_sim_world::disk::faults::Fault;
 use ottla_sim_world::disk::power_loss::SurvivingWrites;
-use ottla_sim_world::disk::{NodeDisk, files_below};
+use ottla_sim_world::disk::{DiskLatency, NodeDisk, files_below};
 use ottla_sim_world::prng::{Prng, Subsystem};
 use ottla_sim_world::world::{Hardware, Kill, Running, World};
 
@@ -36,6 +40,7 @@ use super::search::{Violation, without_panic};
 use super::walk::Walks;
 
 mod comparison;
+mod crashed_copy;
 mod list;
 mod owner;
 
@@ -48,6 +53,11 @@ const LIFETIME: Range<Duration> = Duration::from_millis(1)..Duration::from_milli
 /// The share of the lives after which a producer snapshot is damaged.
 const DAMAGES_SNAPSHOT: f64 = 0.2;
 const REMOVES_INDEXES: f64 = 0.05;
+
+/// These are shares of the lives, too.
+const FAILS_SYNC: f64 = 0.2;
+const FAILS_CALL: f64 = 0.1;
+const HAS_FULL_DISK: f64 = 0.1;
 
 /// A violation is printed with so many of the last steps.
 const PRINTED_STEPS_MAX: usize = 60;
@@ -95,18 +105,30 @@ fn keep_largest(all: &mut BTreeMap<&'static str, usize>, counts: &BTreeMap<&'sta
 
 async fn walk(world: World, seed: u64, shared: Shared) -> Result<(), String> {
     let prng = &mut Prng::stream(seed, Subsystem::Fault, 0, 0);
-    let for_owner = shared.clone();
-    let program =
-        move |env| -> Running { Box::pin(owner::run(DynEnv::new(env), for_owner.clone())) };
-    let node = world.add_node("log", &HARDWARE, Arc::new(program));
+    let node = add_node(&world, "log", {
+        let shared = shared.clone();
+        move |env, disk| Box::pin(owner::run(env, disk, shared.clone()))
+    });
 
-    for _ in 0..LIVES_PER_WALK {
+    // The process of the second node judges the first copy that waits.
+    let copy_node = add_node(&world, "copy", {
+        let shared = shared.clone();
+        move |env, disk| {
+            let copy = shared.lock().copies.remove(0);
+            Box::pin(async { copy.judge(env, disk).await.map_err(|error| error.to_string()) })
+        }
+    });
+
+    for life in 0..LIVES_PER_WALK {
+        draw_fault(&world.disk(node), &mut shared.lock(), &mut prng.fork(life as u64));
         world.start(node);
         world.sleep(prng.log_duration(LIFETIME)).await;
         world.exits(node).pop().transpose()?;
 
         let how = draw_kill(prng);
         world.kill(node, how);
+        world.disk(node).heal(DiskLatency::default(), HARDWARE.disk_bytes);
+        judge_copies(&world, copy_node, &shared, prng).await?;
         shared.lock().steps.push(format!("kill: {how:?}"));
 
         if prng.happens(DAMAGES_SNAPSHOT) {
@@ -115,6 +137,68 @@ async fn walk(world: World, seed: u64, shared: Shared) -> Result<(), String> {
         if prng.happens(REMOVES_INDEXES) {
             remove_indexes(&world.disk(node), prng);
             shared.lock().steps.push("rm *index".to_owned());
+        }
+    }
+    Ok(())
+}
+
+/// Adds a node whose processes also get its disk.
+fn add_node(
+    world: &World,
+    name: &'static str,
+    program: impl Fn(DynEnv, NodeDisk) -> Running + Send + Sync + 'static,
+) -> usize {
+    let disk = Arc::new(OnceLock::<NodeDisk>::new());
+    let own_disk = disk.clone();
+    let running = move |env| program(DynEnv::new(env), own_disk.get().expect("it is set").clone());
+
+    let node = world.add_node(name, &HARDWARE, Arc::new(running));
+    disk.get_or_init(|| world.disk(node));
+    node
+}
+
+/// Prepares the fault of the next life, if it has one.
+fn draw_fault(disk: &NodeDisk, memory: &mut Memory, prng: &mut Prng) {
+    if prng.happens(HAS_FULL_DISK) {
+        let spare_bytes = *prng.pick(&[0, 4096, 16_384]);
+        disk.limit_space(spare_bytes, None);
+        return memory.steps.push(format!("the disk has {spare_bytes} free bytes"));
+    }
+
+    let fault = if prng.happens(FAILS_SYNC) { Fault::FailSync } else { *prng.pick(&Fault::ERRORS) };
+    if fault != Fault::FailSync && !prng.happens(FAILS_CALL) {
+        return;
+    }
+
+    // The first calls are those of the recovery.
+    let calls_max = *prng.pick(&[5, 30]);
+    let calls_before = prng.index(calls_max) as u32;
+    disk.arm_later(fault, None, calls_before, prng.fork(0));
+    memory.steps.push(format!("{fault:?} after {calls_before} such calls"));
+}
+
+async fn judge_copies(
+    world: &World,
+    node: usize,
+    shared: &Shared,
+    prng: &mut Prng,
+) -> Result<(), String> {
+    while !shared.lock().copies.is_empty() {
+        let (steps, harm) = {
+            let copy = &mut shared.lock().copies[0];
+            copy.crash_on(&world.disk(node), prng);
+            (copy.steps, copy.harm.clone())
+        };
+
+        world.start(node);
+        while world.is_running(node) {
+            world.sleep(LIFETIME.end).await;
+        }
+        shared.count("crashed copies");
+
+        if let Some(Err(why)) = world.exits(node).pop() {
+            shared.lock().steps.truncate(steps);
+            return Err(format!("in a copy that crashes here, with {harm}: {why}"));
         }
     }
     Ok(())
@@ -164,8 +248,17 @@ mod tests {
         let walks = walk_all(1..11);
 
         assert!(walks.violation.is_none(), "{:?}", walks.violation);
-        for step in ["recoveries", "truncations", "deletions", "swaps", "clean stops", "expiries"] {
+        let of_log = ["recoveries", "truncations", "deletions", "swaps", "clean stops", "expiries"];
+        for step in of_log.into_iter().chain(["crashed copies", "errors of the disk"]) {
             assert!(walks.counts_max.contains_key(step), "no {step}");
+        }
+    }
+
+    #[test]
+    fn the_walks_that_have_found_defects_pass() {
+        for seed in [30, 295, 310, 1373, 1743, 2073, 2236, 2485, 2486] {
+            let violation = walk_all(seed..seed + 1).violation;
+            assert!(violation.is_none(), "{seed}: {violation:?}");
         }
     }
 
@@ -175,7 +268,7 @@ mod tests {
         World::run(1, |world| walk(world, 1, shared.clone())).unwrap();
 
         // The second world has an empty disk, and no checkpoint lets the log notice that.
-        shared.lock().checkpoints = Default::default();
+        shared.lock().durable.checkpoints = Default::default();
         let why = World::run(1, |world| walk(world, 1, shared.clone())).unwrap_err();
 
         assert!(why.contains("was durable"), "{why}");

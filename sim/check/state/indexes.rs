@@ -18,7 +18,7 @@ use crate::check::Invariant::IndexMatchesLog;
 use crate::disk::volume::Volume;
 
 /// Segments that end at or before `start` may be gone.
-pub fn check(
+pub(super) fn check(
     log: Log,
     batches: &Batches,
     (volume, dir): (&Volume, &Path),
@@ -35,20 +35,31 @@ pub fn check(
         if segment[0].position > 0 || is_gone || batches.is_being_replaced(base) {
             continue;
         }
-        let bytes = |kind| {
-            let path = segment_path(dir, base, kind);
-            View::Cache.file(volume, &path).map(|image| image.to_vec()).unwrap_or_default()
-        };
-        let is_closed = n + 1 < count;
-        let checked = check_offsets(segment, &bytes(FileKind::Index))
-            .and_then(|()| check_times(segment, &bytes(FileKind::TimeIndex), is_closed))
-            .and_then(|()| match segment.iter().any(|batch| batch.is_control) {
-                true => check_aborted(segment, &bytes(FileKind::TxnIndex)),
-                false => Ok(()),
-            });
-        if let Err(what) = checked {
+        if let Err(what) = check_segment(volume, dir, segment, n + 1 < count, Offset(0)) {
             return broken(IndexMatchesLog, format!("{log}, segment {base}: {what}"));
         }
+    }
+    Ok(())
+}
+
+/// Compares the indexes of one segment with all its batches, of which it has one at least. Aborted
+/// transactions that end below `start` are not compared.
+pub fn check_segment(
+    volume: &Volume,
+    dir: &Path,
+    segment: &[&Batch],
+    is_closed: bool,
+    start: Offset,
+) -> Result<(), String> {
+    let bytes = |kind| {
+        let path = segment_path(dir, segment[0].segment, kind);
+        View::Cache.file(volume, &path).map(|image| image.to_vec()).unwrap_or_default()
+    };
+
+    check_offsets(segment, &bytes(FileKind::Index))?;
+    check_times(segment, &bytes(FileKind::TimeIndex), is_closed)?;
+    if segment.iter().any(|batch| batch.is_control) {
+        check_aborted(segment, &bytes(FileKind::TxnIndex), start)?;
     }
     Ok(())
 }
@@ -101,9 +112,12 @@ fn check_times(segment: &[&Batch], index: &[u8], is_closed: bool) -> Result<(), 
 
 /// Each entry of the transaction index names another marker, in their order. One that a lost marker has left would
 /// hide the records of a later transaction.
-fn check_aborted(segment: &[&Batch], index: &[u8]) -> Result<(), String> {
+fn check_aborted(segment: &[&Batch], index: &[u8], start: Offset) -> Result<(), String> {
+    let mut entries = txn_index::decode(index);
+    entries.retain(|entry| entry.last >= start);
+
     let mut markers = segment.iter().filter(|batch| batch.is_control);
-    match txn_index::decode(index).iter().find(|entry| !markers.any(|it| it.base == entry.last)) {
+    match entries.iter().find(|entry| !markers.any(|it| it.base == entry.last)) {
         Some(entry) => Err(format!("the transaction index has no marker for {entry:?}")),
         None => Ok(()),
     }

@@ -1,7 +1,8 @@
 //! Reads a log as its clients do, and compares each answer with the list.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Debug;
+use std::error::Error;
+use std::fmt::{Debug, Display, Formatter};
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -23,30 +24,35 @@ enum Isolation {
     Uncommitted,
 }
 
+/// The log is wrong. Unlike another error, no fault of the disk explains that.
+#[derive(Debug)]
+pub struct Mismatch(String);
+
+impl Error for Mismatch {}
+
+impl Display for Mismatch {
+    fn fmt(&self, f: &mut Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+pub fn mismatch(what: String) -> Box<dyn Error + Send + Sync> {
+    Box::new(Mismatch(what))
+}
+
 pub fn expect_equal<T: Debug + PartialEq>(what: &str, found: T, expected: T) -> Outcome {
     if found == expected {
         return Ok(());
     }
-    Err(format!("{what}: the log has {found:?}, and the list {expected:?}").into())
+    Err(mismatch(format!("{what}: the log has {found:?}, and the list {expected:?}")))
 }
 
 /// Compares what the log keeps in memory.
 pub fn compare_state(log: &Log<DynEnv>, list: &List) -> Outcome {
     expect_equal("the offsets", log.start()..log.end(), list.start..list.end())?;
 
-    let batches = list.batches_from(list.start);
-    for of_epoch in batches.chunk_by(|one, next| one.leader_epoch() == next.leader_epoch()) {
-        let epoch = of_epoch[0].leader_epoch();
-        let first = log.epochs().epoch_for_offset(of_epoch[0].base_offset().max(list.start));
-        expect_equal("the leader epoch of a batch", first, Some(epoch))?;
-
-        let end = log.end_offset_for(epoch).map(|found| (found.epoch, found.end));
-        let expected = of_epoch.last().map(|last| (epoch, last.next_offset()));
-        expect_equal("the end of a leader epoch", end, expected)?;
-    }
-    if let Some(last) = batches.last() {
-        expect_equal("the latest leader epoch", log.latest_epoch(), Some(last.leader_epoch()))?;
-    }
+    compare_epochs(log, list)
+        .map_err(|error| mismatch(format!("{error}, with {:?}", log.epochs().entries())))?;
 
     let open = list.open_transactions(list.end());
     for producer in PRODUCERS.map(ProducerId) {
@@ -62,6 +68,23 @@ pub fn compare_state(log: &Log<DynEnv>, list: &List) -> Outcome {
         expect_equal("the last stable offset", found, list.stable_end().max(list.start))?;
     }
     Ok(())
+}
+
+fn compare_epochs(log: &Log<DynEnv>, list: &List) -> Outcome {
+    let from = if list.has_lost_epochs { list.start.max(list.cleaned_end) } else { list.start };
+    let batches = list.batches_from(from);
+    for of_epoch in batches.chunk_by(|one, next| one.leader_epoch() == next.leader_epoch()) {
+        let epoch = of_epoch[0].leader_epoch();
+        let first = log.epochs().epoch_for_offset(of_epoch[0].base_offset().max(list.start));
+        expect_equal("the leader epoch of a batch", first, Some(epoch))?;
+
+        let end = log.end_offset_for(epoch).map(|found| (found.epoch, found.end));
+        let expected = of_epoch.last().map(|last| (epoch, last.next_offset()));
+        expect_equal("the end of a leader epoch", end, expected)?;
+    }
+
+    let Some(last) = batches.last() else { return Ok(()) };
+    expect_equal("the latest leader epoch", log.latest_epoch(), Some(last.leader_epoch()))
 }
 
 fn compare_producer(log: &Log<DynEnv>, list: &List, producer: ProducerId) -> Outcome {
@@ -112,20 +135,41 @@ pub async fn compare_records(log: &Log<DynEnv>, list: &List, prng: &mut Prng) ->
     let from = *prng.pick(&[list.start, anywhere]);
     let bytes_max = *prng.pick(&[1, 500, 1 << 20, 1 << 20]);
 
+    compare_records_from(log, list, from, bytes_max).await?;
+
+    let batches = list.batches_from(list.start);
+    if !batches.is_empty() {
+        compare_lookup(log, list, prng.pick(batches).max_timestamp_ms()).await?;
+    }
+    Ok(())
+}
+
+/// Reads the whole log, and looks up its largest timestamp.
+pub async fn compare_all_records(log: &Log<DynEnv>, list: &List) -> Outcome {
+    compare_records_from(log, list, list.start, 1 << 20).await?;
+
+    let timestamps = list.batches_from(list.start).iter().map(|batch| batch.max_timestamp_ms());
+    match timestamps.max() {
+        Some(largest_ms) => compare_lookup(log, list, largest_ms).await,
+        None => Ok(()),
+    }
+}
+
+async fn compare_records_from(
+    log: &Log<DynEnv>,
+    list: &List,
+    from: Offset,
+    bytes_max: u32,
+) -> Outcome {
     let uncleaned = from.max(list.cleaned_end);
     let batches = read(log, uncleaned..list.end(), bytes_max, Isolation::Uncommitted).await?;
     if batches != list.batches_from(uncleaned) {
-        return Err(format!("the batches from {uncleaned} on differ from the list").into());
+        return Err(mismatch(format!("the batches from {uncleaned} on differ from the list")));
     }
 
     let batches = read(log, from..list.stable_end(), bytes_max, Isolation::Committed).await?;
     let records = batches.iter().flat_map(Record::all_of).filter(|record| record.offset >= from);
-    compare_committed(&Vec::from_iter(records), &list.committed_records(from), list.cleaned_end)?;
-
-    if list.cleaned_end <= list.start {
-        compare_lookup(log, list, prng).await?;
-    }
-    Ok(())
+    compare_committed(&Vec::from_iter(records), &list.committed_records(from), list.cleaned_end)
 }
 
 fn compare_committed(found: &[Record], expected: &[Record], cleaned_end: Offset) -> Outcome {
@@ -152,13 +196,13 @@ fn latest(records: &[Record]) -> BTreeMap<&Option<Bytes>, Offset> {
     offsets
 }
 
-async fn compare_lookup(log: &Log<DynEnv>, list: &List, prng: &mut Prng) -> Outcome {
-    let batches = list.batches_from(list.start);
-    if batches.is_empty() {
+async fn compare_lookup(log: &Log<DynEnv>, list: &List, timestamp_ms: i64) -> Outcome {
+    // The list does not know which records a compaction has removed.
+    if list.cleaned_end > list.start {
         return Ok(());
     }
 
-    let timestamp_ms = prng.pick(batches).max_timestamp_ms();
+    let batches = list.batches_from(list.start);
     let is_due =
         |record: &Record| record.offset >= list.start && record.timestamp_ms >= timestamp_ms;
     let expected = batches.iter().flat_map(Record::all_of).find(is_due).map(|record| record.offset);
@@ -204,7 +248,7 @@ async fn read(
         }
 
         if request.from <= from {
-            return Err(format!("a read from {from} gets no further").into());
+            return Err(mismatch(format!("a read from {from} gets no further")));
         }
     }
     Ok(batches)

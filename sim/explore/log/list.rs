@@ -25,6 +25,8 @@ pub struct List {
     pub next_start: Offset,
     /// A compaction may have removed records below.
     pub cleaned_end: Offset,
+    /// The file of the leader epochs was lost or unreadable. Only it has those of removed batches.
+    pub has_lost_epochs: bool,
     /// The end of the log when it last read its producers from its files.
     pub restored_end: Offset,
     /// The log may have forgotten the batches of an expired producer below this offset.

@@ -17,15 +17,19 @@ use ottla::log::cleaner::CleanerOptions;
 use ottla::log::cleaner::throttle::Throttle;
 use ottla::log::flush_batch::FlushBatch;
 use ottla::log::producer_state::AppendOrigin;
-use ottla::log::recovery::{CheckpointState, KnownState};
+use ottla::log::recovery::{CheckpointState, KnownState, OpenError, RecoveredLog};
 use ottla::log::txn_marker::TxnMarker;
 use ottla::log::{Log, LogConfig};
 use ottla::protocol::records::batch::{Batch, sequence_plus};
 use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
 use ottla::types::{LeaderEpoch, Offset, ProducerId, ProducerIdAndEpoch, TopicId};
+use ottla_sim_world::disk::NodeDisk;
+use ottla_sim_world::disk::faults::FailureReason;
+use ottla_sim_world::disk::volume::Volume;
 use ottla_sim_world::prng::{Prng, Subsystem};
 
-use super::comparison::{compare_records, compare_state, expect_equal};
+use super::comparison::{Mismatch, compare_records, compare_state, expect_equal, mismatch};
+use super::crashed_copy::{CrashedCopy, Harm};
 use super::list::List;
 
 const DIRECTORY: &str = "/data";
@@ -35,6 +39,13 @@ const TOPIC: TopicId = TopicId([7; 16]);
 /// The first one is only idempotent, and the others are transactional.
 pub const PRODUCERS: Range<i64> = 1..4;
 const KEYS: usize = 8;
+
+/// The share of the walks whose log is that of the metadata.
+const IS_METADATA: f64 = 0.15;
+/// The share of the starts at which the owner syncs the whole directory, and the log nothing.
+const SYNCED_BY_OWNER: f64 = 0.2;
+/// The share of the other steps that make something durable, after which the disk is copied.
+const IS_COPIED: f64 = 0.1;
 
 /// The log's clock advances so far with each step.
 const STEP_MS: i64 = 10;
@@ -81,15 +92,26 @@ const WEIGHTS: [(Step, Range<u64>); 14] = [
     (Step::Stop, 0..3),
 ];
 
+/// All that a start knows of the log, beside its files.
+#[derive(Clone)]
+pub struct Durable {
+    topic: TopicId,
+    pub config: Arc<LogConfig>,
+    pub checkpoints: CheckpointState,
+    /// From the checkpoint of the high watermark.
+    pub synced_end: Offset,
+}
+
 /// All that outlives a process, beside the disk.
 pub struct Memory {
-    config: Arc<LogConfig>,
+    pub durable: Durable,
     weighted_steps: Vec<Step>,
     list: List,
     epoch: LeaderEpoch,
     /// The sum of the clock's leaps.
     leaps_ms: i64,
-    pub checkpoints: CheckpointState,
+    /// The copies of the disk that wait for their judgement.
+    pub copies: Vec<CrashedCopy>,
     pub steps: Vec<String>,
     pub counts: BTreeMap<&'static str, usize>,
 }
@@ -99,14 +121,33 @@ pub struct Shared(pub Arc<Mutex<Memory>>);
 
 struct Owner {
     log: Log<DynEnv>,
+    disk: NodeDisk,
     shared: Shared,
     prng: Prng,
+}
+
+impl Durable {
+    pub async fn open(
+        &self,
+        env: DynEnv,
+        synced_by_owner: bool,
+        now_ms: i64,
+    ) -> Result<RecoveredLog<DynEnv>, OpenError> {
+        let checkpoints = CheckpointState { synced_by_owner, ..self.checkpoints };
+        let known = KnownState { checkpoints, synced_end: self.synced_end, ..Default::default() };
+        let config = self.config.clone();
+        Log::recover_boxed(env, Path::new(LOG_DIR), self.topic, config, known, now_ms).await
+    }
+
+    fn is_metadata(&self) -> bool {
+        self.topic == TopicId::METADATA
+    }
 }
 
 impl Memory {
     pub fn draw(seed: u64) -> Memory {
         let prng = &mut Prng::stream(seed, Subsystem::Plan, 0, 0);
-        let config = LogConfig {
+        let mut config = LogConfig {
             segment_bytes: *prng.pick(&[1000, 2000, 8000]),
             segment_ms: *prng.pick(&[100, 1 << 40]),
             segment_index_bytes: *prng.pick(&[48, 4000]),
@@ -117,16 +158,29 @@ impl Memory {
             cleanup_compact: prng.happens(0.5),
             ..LogConfig::default()
         };
-        let list = List::starting_at(Offset(*prng.pick(&FIRST_OFFSETS)));
+        let mut first_offset = Offset(*prng.pick(&FIRST_OFFSETS));
         let repeated = |(step, weights)| vec![step; prng.between(weights) as usize];
+        let mut weighted_steps = Vec::from_iter(WEIGHTS.into_iter().flat_map(repeated));
 
+        let mut topic = TOPIC;
+        if prng.happens(IS_METADATA) {
+            // Only its snapshots let the metadata log delete records, and a walk has none.
+            let deleting = [Step::DeleteRecords, Step::Retain, Step::Compact];
+            weighted_steps.retain(|step| !deleting.contains(step));
+            config.cleanup_compact = false;
+            first_offset = Offset(0);
+            topic = TopicId::METADATA;
+        }
+
+        let config = Arc::new(config);
+        let checkpoints = CheckpointState::default();
         Memory {
-            config: Arc::new(config),
-            weighted_steps: WEIGHTS.into_iter().flat_map(repeated).collect(),
-            list,
+            durable: Durable { topic, config, checkpoints, synced_end: Offset(0) },
+            weighted_steps,
+            list: List::starting_at(first_offset),
             epoch: LeaderEpoch(0),
             leaps_ms: 0,
-            checkpoints: CheckpointState::default(),
+            copies: Vec::new(),
             steps: Vec::new(),
             counts: BTreeMap::new(),
         }
@@ -144,41 +198,87 @@ impl Shared {
         memory.leaps_ms + memory.steps.len() as i64 * STEP_MS
     }
 
-    fn count(&self, what: &'static str) {
+    pub fn count(&self, what: &'static str) {
         *self.lock().counts.entry(what).or_default() += 1;
     }
 }
 
-/// Returns after a clean stop, or with a violation. The disk never fails, so each error is one.
-pub async fn run(env: DynEnv, shared: Shared) -> Result<(), String> {
-    let life = async { Owner::open(env, shared).await?.take_steps().await };
-    life.await.map_err(|error| error.to_string())
+/// Returns after a clean stop or a fault of the disk, or with a violation.
+pub async fn run(env: DynEnv, disk: NodeDisk, shared: Shared) -> Result<(), String> {
+    let life = async { Owner::open(env, disk.clone(), shared.clone()).await?.take_steps().await };
+    let Err(error) = life.await else { return Ok(()) };
+
+    let is_refused = error.downcast_ref().is_some_and(OpenError::is_damaged);
+    if error.is::<Mismatch>() || is_refused || disk.reasons().is_empty() {
+        return Err(error.to_string());
+    }
+
+    shared.lock().steps.push(format!("the process ends: {error}"));
+    shared.count("errors of the disk");
+    Ok(())
 }
 
 impl Owner {
-    async fn open(env: DynEnv, shared: Shared) -> Outcome<Owner> {
+    async fn open(env: DynEnv, disk: NodeDisk, shared: Shared) -> Outcome<Owner> {
         env.disk().create_dir_all(Path::new(DIRECTORY))?;
         env.disk().sync_dir(Path::new("/")).await?;
 
-        let prng = Prng::stream(env.random_u64(), Subsystem::Workload, 0, 0);
-        let config = shared.lock().config.clone();
-        let checkpoints = shared.lock().checkpoints;
-        let known = KnownState { checkpoints, ..KnownState::default() };
+        // A start removes the mark of a clean stop before it changes anything.
+        let durable = shared.lock().durable.clone();
+        shared.lock().durable.checkpoints.clean_shutdown = false;
+
+        let mut prng = Prng::stream(env.random_u64(), Subsystem::Workload, 0, 0);
+        let synced_by_owner = !durable.checkpoints.clean_shutdown && prng.happens(SYNCED_BY_OWNER);
+        let sync_all = async || match synced_by_owner {
+            true => env.disk().sync_all(Path::new(DIRECTORY)).await,
+            false => Ok(()),
+        };
+
         let now_ms = shared.now_ms();
-        let opening = Log::recover_boxed(env, Path::new(LOG_DIR), TOPIC, config, known, now_ms);
-        let mut log = opening.await?.log;
+        sync_all().await?;
+        let opened = durable.open(env.clone(), synced_by_owner, now_ms).await;
+
+        // A derived file that cannot be read is rebuilt. A failed sync must end the start.
+        shared.lock().list.has_lost_epochs |= disk.reasons().contains(&FailureReason::Error);
+        let mut log = opened?.log;
+        if disk.has_failed_sync() {
+            return Err(mismatch("the recovery has gone on after a failed sync".to_owned()));
+        }
+        sync_all().await?;
 
         let base = shared.lock().list.base;
-        if log.end() < base && shared.lock().list.batches.is_empty() {
+        if log.start() < base && shared.lock().list.batches.is_empty() {
             log.truncate_fully_and_start_at(base, now_ms)?;
             log.flush().await?;
         }
 
         shared.count("recoveries");
-        shared.lock().checkpoints.clean_shutdown = false;
-        shared.lock().list.on_recovered(log.start(), log.end())?;
+        shared.lock().list.on_recovered(log.start(), log.end()).map_err(mismatch)?;
         shared.lock().list.expire_producers(now_ms - log.config().producer_id_expiration_ms);
-        Ok(Owner { log, shared, prng })
+
+        let owner = Owner { log, disk, shared, prng };
+        owner.copy_disk(true);
+        Ok(owner)
+    }
+
+    /// `is_settled`: the last step has promised that the whole log is durable.
+    fn copy_disk(&self, is_settled: bool) {
+        let now_ms = self.shared.now_ms();
+        let memory = &mut *self.shared.lock();
+
+        // An empty log that was never flushed may vanish, and with it its first offset.
+        if memory.list.batches.is_empty() {
+            return;
+        }
+        memory.copies.push(CrashedCopy {
+            volume: self.disk.with_volume(Volume::clone),
+            durable: memory.durable.clone(),
+            list: memory.list.clone(),
+            now_ms,
+            is_settled,
+            steps: memory.steps.len(),
+            harm: Harm::Nothing,
+        });
     }
 
     async fn take_steps(mut self) -> Outcome {
@@ -203,6 +303,11 @@ impl Owner {
                 Step::Compare => self.compare().await?,
                 Step::Stop => return self.stop().await,
             }
+
+            let syncs = matches!(step, Step::Checkpoint | Step::Retain | Step::Compact);
+            if syncs && self.prng.happens(IS_COPIED) {
+                self.copy_disk(false);
+            }
             step = *self.prng.pick(&self.shared.lock().weighted_steps);
         }
     }
@@ -217,7 +322,7 @@ impl Owner {
             log.segment_count(),
             log.durable_end(),
             memory.list.high_watermark,
-            memory.checkpoints.recovery_point,
+            memory.durable.checkpoints.recovery_point,
         );
         memory.steps.push(line);
     }
@@ -308,7 +413,18 @@ impl Owner {
     }
 
     fn write_checkpoint_files(&self, recovery_point: Offset) {
-        self.shared.lock().checkpoints = CheckpointState {
+        let Memory { durable, list, .. } = &mut *self.shared.lock();
+        if durable.is_metadata() {
+            // Its recovery point is a snapshot of committed records, which no truncation lowers.
+            let snapshot_end = recovery_point.min(list.high_watermark);
+            let checkpoints = &mut durable.checkpoints;
+            checkpoints.recovery_point = checkpoints.recovery_point.max(snapshot_end);
+            checkpoints.durable_end = list.high_watermark;
+            return;
+        }
+
+        durable.synced_end = recovery_point.max(list.high_watermark);
+        durable.checkpoints = CheckpointState {
             recovery_point,
             durable_end: recovery_point,
             log_start: self.log.start_to_checkpoint().unwrap_or_default(),
@@ -339,15 +455,16 @@ impl Owner {
         // Until that flush a crash could bring the truncated batches back.
         self.shared.lock().list.truncate(end);
         self.shared.count("truncations");
+        self.copy_disk(true);
         Ok(())
     }
 
     fn delete_records(&mut self) {
-        let Memory { list, checkpoints, .. } = &mut *self.shared.lock();
+        let Memory { list, durable, .. } = &mut *self.shared.lock();
         let start = self.prng.between(list.start.0 as u64..list.high_watermark.0 as u64 + 1);
 
         list.start = Offset(start as i64);
-        checkpoints.log_start = list.start;
+        durable.checkpoints.log_start = list.start;
         self.log.raise_start(list.start);
     }
 
@@ -355,7 +472,7 @@ impl Owner {
         let Some(measurement) = self.log.begin_measure() else { return Ok(()) };
 
         let damaged = self.log.on_measured(measurement.execute().await?).pop();
-        damaged.map_or(Ok(()), |(_, damage)| Err(damage.into()))
+        damaged.map_or(Ok(()), |(_, damage)| Err(mismatch(damage.to_string())))
     }
 
     async fn retain(&mut self) -> Outcome {
@@ -368,7 +485,8 @@ impl Owner {
         }
 
         let deletion = self.log.begin_delete_old_segments(high_watermark, now_ms)?;
-        if !self.log.config().cleanup_compact {
+        // On a full disk the open segment may stay, because no new one can begin.
+        if !self.log.config().cleanup_compact && self.disk.reasons().is_empty() {
             let found = deletion.as_ref().map_or(bounds[0], |deletion| deletion.next());
             let expected =
                 self.shared.lock().list.retained_base(&bounds, self.log.config(), now_ms);
@@ -377,9 +495,8 @@ impl Owner {
 
         let Some(deletion) = deletion else { return Ok(()) };
         if deletion.next() > high_watermark {
-            return Err(
-                format!("retention deletes uncommitted records below {}", deletion.next()).into()
-            );
+            let next = deletion.next();
+            return Err(mismatch(format!("retention deletes uncommitted records below {next}")));
         }
 
         let start = self.log.start().max(deletion.next());
@@ -434,8 +551,9 @@ impl Owner {
 
         let checkpoint = self.log.begin_close(false)?;
         self.finish_checkpoint(checkpoint).await?;
-        self.shared.lock().checkpoints.clean_shutdown = true;
+        self.shared.lock().durable.checkpoints.clean_shutdown = true;
         self.shared.count("clean stops");
+        self.copy_disk(true);
         Ok(())
     }
 }
