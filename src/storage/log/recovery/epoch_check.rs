@@ -8,8 +8,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 
-use super::Opening;
 use super::listing::SegmentFiles;
+use super::{CheckpointState, Opening};
 use crate::env::Env;
 use crate::log::active_segment::ActiveSegment;
 use crate::log::checkpoint::LEADER_EPOCH_FILE;
@@ -65,24 +65,26 @@ impl<E: Env> Opening<'_, E> {
         doubt: Doubt,
         segments: &[(Offset, SegmentFiles)],
     ) -> io::Result<usize> {
-        // After a crash the file is only valid below the recovery point.
-        let end = match self.known.clean_shutdown {
-            true => self.known.recovery_point.max(self.known.durable_end),
-            false => self.known.recovery_point,
+        // After a crash the file is only valid below the recovery point. After a clean stop it is
+        // valid as a whole, and the metadata log ends far above that point.
+        let CheckpointState { recovery_point, durable_end, clean_shutdown, .. } = self.known;
+        let beyond = Offset(i64::MAX);
+        let (known_end, end) = match clean_shutdown {
+            true => (recovery_point.max(durable_end), beyond),
+            false => (recovery_point, recovery_point),
         };
         let valid = self.known.log_start.max(segments[0].0)..end;
         let entries_max = match doubt {
             Doubt::WrongChecksum => usize::MAX,
             Doubt::NoChecksum => UNRECORDED_ENTRIES_COMPARED,
         };
-        let mut offsets = VecDeque::from([Offset(end.0 - 1)]);
+        let mut offsets = VecDeque::from([Offset(known_end.0 - 1)]);
         for entry in epochs.entries().iter().rev().take(entries_max) {
             offsets.extend([entry.start, Offset(entry.start.0 - 1)]);
         }
         offsets.retain(|offset| valid.contains(offset));
 
         // The end of the log is not known yet, so all segments are read as closed ones.
-        let beyond = Offset(i64::MAX);
         let closed = segments.iter().map(|(base, _)| ClosedSegment::found(*base)).collect();
         let active = ActiveSegment::new(beyond, self.now_ms);
         let view = Segments::new(&self.env, self.dir, closed, active, Arc::default())
