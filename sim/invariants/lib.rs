@@ -306,58 +306,6 @@ invariants! {
 }
 
 impl Invariant {
-    /// A violation loses, changes or doubles a record, or breaks a rule of the core that prevents
-    /// that. Such a failure blocks a landing, whichever seed finds it.
-    pub fn guards_records(self) -> bool {
-        let is_of_core = matches!(
-            self,
-            Self::OneVotePerEpoch
-                | Self::OneLeaderPerEpoch
-                | Self::QuorumEpochNeverFalls
-                | Self::VotersChangeOneByOne
-                | Self::CommittedMetadataKept
-                | Self::DurableBeforeAck
-                | Self::CommittedNeverChanges
-                | Self::HighWatermarkNeverFalls
-                | Self::InSyncReplicasComplete
-                | Self::TruncationKeepsCommitted
-                | Self::EpochsNeverFall
-                | Self::OffsetsContiguous
-                | Self::RecoveryKeepsDurable
-                | Self::FailedSyncNeverDurable
-                | Self::AcknowledgedNeverLost
-                | Self::NoDuplicates
-        );
-        let is_of_feature = matches!(
-            self,
-            Self::OffsetNeverChanges
-                | Self::RecordsIntact
-                | Self::OnlySentIsRead
-                | Self::LastCopyKept
-                | Self::DamageReported
-                | Self::RetentionFollowsRules
-                | Self::CompactionKeepsLatest
-                | Self::CompactedLogKeepsMeaning
-                | Self::TransactionsAtomic
-                | Self::CopiedOnce
-                | Self::CompletedNeverDelivered
-                | Self::NoRecordSkipped
-                | Self::DeadLettersComplete
-                | Self::RedrivenOnce
-                | Self::LibraryReadsAll
-                | Self::RecordsInSomeTier
-                | Self::StoredObjectsComplete
-                | Self::TiersKeepRetention
-                | Self::RestoreIsConsistent
-                | Self::StoreOutlivesOldDisks
-                | Self::MirrorMatchesSource
-                | Self::MirrorSkipsNothing
-                | Self::MirrorDestroysNothing
-                | Self::PromotionIsWhole
-        );
-        is_of_core || is_of_feature
-    }
-
     /// Something good did not happen, rather than something bad.
     pub fn is_liveness(self) -> bool {
         matches!(

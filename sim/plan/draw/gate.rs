@@ -1,7 +1,7 @@
 //! The gate: a small world of the core, in which no check has an excuse.
 //!
 //! Three nodes replicate one partition for two steady producers with `acks=all`. Each fault aims at
-//! the leader of that partition or of the quorum, so in most runs a replica truncates its log.
+//! the leader of that partition or of the quorum, so replicas often truncate their logs.
 //!
 //! The world has no tiers, relaxed syncs, damage, leaps of the clocks or old logs, because those
 //! need excuses. It also leaves out the checks of hygiene, such as those of gauges and log lines.
@@ -43,6 +43,7 @@ impl Plan {
         let mut plan = Plan::draw_nodes(seed, LASTS_MS, NODES, prng).without_hygiene();
         plan.is_gate = true;
         plan.is_small = true;
+        plan.ends_early = true;
         plan.link = Link::FAST;
         plan.draw_gate_options(prng);
         plan.draw_machine(&mut stream(1));
@@ -67,7 +68,6 @@ impl Plan {
             idles: false,
             last_stop: false,
             skips_inspection: true,
-            ends_early: true,
             drills: vec![],
             ..self
         }

@@ -9,7 +9,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 
-use crate::invariants::Invariant;
+use crate::invariants::{Invariant, Kind};
 use crate::mutants::name_of;
 use crate::plan::Plan;
 use crate::run::{Failure, Report};
@@ -17,6 +17,48 @@ use crate::run::{Failure, Report};
 /// A kind repeats if it fails more than one seed, and more than one in so many.
 const SEEDS_PER_FINDING: usize = 500;
 const EVIDENCE_CHARS_MAX: usize = 200;
+
+/// These say that something comes too late or too early.
+const OF_TIMING: [Invariant; 18] = [
+    Invariant::ServesOnceHealed,
+    Invariant::EveryPartyAdvances,
+    Invariant::ProgressDuringFault,
+    Invariant::DueStateExpires,
+    Invariant::TransactionsEnd,
+    Invariant::QueueDrains,
+    Invariant::StoreCatchesUp,
+    Invariant::MirrorCatchesUp,
+    Invariant::BackgroundWorkDone,
+    Invariant::CommitsWithoutDelay,
+    Invariant::DeadBrokerFenced,
+    Invariant::HealthyBrokerKept,
+    Invariant::FetchWaitsOnlyForNews,
+    Invariant::BulkWorkInOrder,
+    Invariant::DrillsSucceed,
+    Invariant::RetriesWait,
+    Invariant::ShutdownReachesAll,
+    Invariant::StableGroupRunsAllTasks,
+];
+
+/// These judge what the broker says of itself, and what it refuses.
+const OF_REPORTS: [Invariant; 16] = [
+    Invariant::NothingLeaked,
+    Invariant::NoErrorsWithoutFaults,
+    Invariant::ErrorLinesHaveCause,
+    Invariant::ErrorCodesKnown,
+    Invariant::FatalErrorsHaveCause,
+    Invariant::MembersSurvive,
+    Invariant::DescriptionsMatchCluster,
+    Invariant::AdminLinearizable,
+    Invariant::GroupTypeFollowsMembers,
+    Invariant::QuotaLimitsRate,
+    Invariant::QuotaTakesNoMore,
+    Invariant::NoTasksUnlessReady,
+    Invariant::InternalTopicsFitTopology,
+    Invariant::ReadyNodeServes,
+    Invariant::HealthyClusterTakesWrites,
+    Invariant::ResultsWhole,
+];
 
 /// Returns the report that decides about a seed. `run` runs another plan.
 ///
@@ -32,9 +74,14 @@ pub fn look_behind(report: Report, plan: &Plan, run: impl Fn(&Plan) -> Report) -
     if risks_records(&second) { second } else { report }
 }
 
+/// Only the failures that are known to cost no record are listed, so a new invariant blocks.
 fn risks_records(report: &Report) -> bool {
-    let invariant = report.failure.as_ref().and_then(|failure| failure.invariant);
-    invariant.is_some_and(Invariant::guards_records)
+    let Some(failure) = &report.failure else { return false };
+    match failure.invariant {
+        Some(invariant) => !OF_TIMING.contains(&invariant) && !OF_REPORTS.contains(&invariant),
+        // The broker's assertions guard its records, too.
+        None => matches!(failure.kind, Kind::Safety | Kind::Panic),
+    }
 }
 
 /// The failed runs of a batch.
@@ -68,6 +115,10 @@ fn failure_of(report: &Report) -> &Failure {
     report.failure.as_ref().expect("the run has failed")
 }
 
+pub fn open(path: &Path) -> io::Result<File> {
+    File::options().append(true).create(true).open(path)
+}
+
 /// Adds a line to the file, unless it has that finding. `replay` is the command that shows it.
 pub fn record(path: &Path, report: &Report, replay: &str) -> io::Result<()> {
     let failure = failure_of(report);
@@ -85,15 +136,13 @@ pub fn record(path: &Path, report: &Report, replay: &str) -> io::Result<()> {
     let words = Vec::from_iter(failure.evidence.split_whitespace()).join(" ");
     let evidence = String::from_iter(words.chars().take(EVIDENCE_CHARS_MAX));
     let separator = if known.is_empty() || known.ends_with('\n') { "" } else { "\n" };
-    let mut file = File::options().append(true).create(true).open(path)?;
-    writeln!(file, "{separator}open | {} | {replay} | {evidence}", name_of(failure))
+    writeln!(open(path)?, "{separator}open | {} | {replay} | {evidence}", name_of(failure))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::invariants::Invariant::{AcknowledgedNeverLost, NothingLeaked, QueueDrains};
-    use crate::invariants::Kind;
 
     fn failed(seed: u64, invariant: Invariant) -> Report {
         let evidence = "one\nand two".to_owned();
@@ -120,6 +169,21 @@ mod tests {
 
         reports.resize(2 * SEEDS_PER_FINDING, Report::default());
         assert_eq!(seeds(&Verdicts::of(&reports).blocking), [1]);
+    }
+
+    #[test]
+    fn what_leads_to_a_loss_blocks_and_so_does_a_panic() {
+        for invariant in [Invariant::SequencesContiguous, Invariant::ProducerStateMatchesLog] {
+            assert!(risks_records(&failed(1, invariant)), "{invariant:?}");
+        }
+
+        let ended_by = |kind| {
+            let failure =
+                Failure { kind, invariant: None, evidence: String::new(), events: vec![] };
+            Report { failure: Some(failure), ..Report::default() }
+        };
+        assert!(risks_records(&ended_by(Kind::Panic)));
+        assert!(!risks_records(&ended_by(Kind::Liveness)));
     }
 
     #[test]

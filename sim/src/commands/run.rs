@@ -16,13 +16,19 @@ use crate::run::Report;
 pub struct Arguments {
     #[command(flatten)]
     batch: batch::Arguments,
-    /// Fail only if a record is lost or doubled, or if one kind of failure repeats. Add the other
+    /// Fail only if a record may be lost or doubled, or if one kind of failure repeats. Add the other
     /// failures to this file, and go on after each
     #[arg(long, value_name = "FILE", conflicts_with = "gate")]
     findings: Option<PathBuf>,
 }
 
 pub fn run(Arguments { batch: arguments, findings: findings_file }: &Arguments) -> i32 {
+    if let Some(path) = findings_file
+        && let Err(error) = findings::open(path)
+    {
+        return complain(&format!("{} takes no finding: {error}", path.display()));
+    }
+
     let keep_going = arguments.keep_going || findings_file.is_some();
     let arguments = &batch::Arguments { keep_going, ..arguments.clone() };
     let batch = Batch::over(arguments, |seed| {
