@@ -20,7 +20,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use clap::Args;
-use ottla_weaver::generated::{Changes, area_of, is_product, words};
+use ottla_weaver::generated::{Changes, area_of, is_area, is_product, words};
 use ottla_weaver::sites;
 use ottla_weaver::weave::{self, Numbered};
 use ottla_weaver::workshop::Workshop;
@@ -128,7 +128,9 @@ impl Generated {
             all.extend(found.into_iter().map(numbered));
         }
         if all.is_empty() {
-            return Err(self.nothing_within("a folder or a file below src/"));
+            let within = self.within.join(",");
+            let expected = "a folder or a file below src/";
+            return Err(format!("--within {within} has no code to change: name {expected}"));
         }
 
         let mut all = shuffled(all, seed);
@@ -145,16 +147,16 @@ impl Generated {
 
     fn choose_worklist(&self, workshop: &Workshop, seed: u64) -> Result<Vec<Numbered>, String> {
         let mut all = shuffled(Changes::of_core(workshop)?.all, seed);
-        let is_wanted = |each: &Numbered| {
-            let has_it = |place: &String| {
-                area_of(&each.path) == Some(place.as_str()) || is_within(&each.path, place)
-            };
-            self.within.is_empty() || self.within.iter().any(has_it)
+        let is_in = |each: &Numbered, place: &String| match is_area(place) {
+            true => area_of(&each.path) == Some(place.as_str()),
+            false => is_within(&each.path, place),
         };
-        all.retain(is_wanted);
-        if all.is_empty() {
-            return Err(self.nothing_within("an area, a folder or a file of the core"));
+        let is_empty = |place: &&String| !all.iter().any(|each| is_in(each, place));
+        if let Some(place) = self.within.iter().find(is_empty) {
+            let expected = "an area, a folder or a file of the core";
+            return Err(format!("--within {place} has no code to change: name {expected}"));
         }
+        all.retain(|each| self.within.is_empty() || self.within.iter().any(|it| is_in(each, it)));
 
         if let Some(revision) = &self.since {
             let changed = changed_lines(revision)?;
@@ -174,10 +176,6 @@ impl Generated {
             self.per_area.is_none_or(|per_area| *count <= per_area)
         });
         Ok(all)
-    }
-
-    fn nothing_within(&self, expected: &str) -> String {
-        format!("--within {} has no code to change: name {expected}", self.within.join(","))
     }
 
     /// `built` must have the changes woven in.

@@ -96,6 +96,10 @@ impl Changes {
     }
 }
 
+pub fn is_area(name: &str) -> bool {
+    AREAS.iter().any(|(area, _)| *area == name)
+}
+
 pub fn area_of(path: &str) -> Option<&'static str> {
     let below_src = path.strip_prefix("src/")?;
     let has_it = |places: &[&str]| places.iter().any(|place| below_src.starts_with(place));
