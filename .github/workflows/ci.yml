@@ -32,4 +32,10 @@ jobs:
         env:
           # The rotating part tests a crate that has changed since this commit.
           CI_BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
+      # The run adds its findings to this file. Commit the new lines.
+      - uses: actions/upload-artifact@v4
+        if: always()
+        with:
+          name: findings-${{ runner.arch }}
+          path: sim/findings.txt
       - run: ci/deny advisories
