@@ -14,7 +14,6 @@ use ottla::types::TopicId;
 use ottla::types::cold::ColdCollect;
 use serde::{Deserialize, Serialize};
 
-pub use self::failure::Failure;
 use self::failure::{
     VACUOUS, excuse_in_gate, failure, panic_failure, record_first_panic, violation_failure,
 };
@@ -86,6 +85,15 @@ impl Report {
     pub fn is_bad(&self) -> bool {
         self.failure.as_ref().is_some_and(|failure| !failure.is_vacuous())
     }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Failure {
+    pub kind: Kind,
+    pub invariant: Option<Invariant>,
+    pub evidence: String,
+    /// The last of what happened, oldest first.
+    pub events: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

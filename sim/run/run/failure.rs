@@ -4,21 +4,11 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use serde::{Deserialize, Serialize};
-
+use super::Failure;
 use crate::disk::bulk::Overtaken;
 use crate::invariants::{Invariant, Kind, Violation, cases};
 use crate::plan::Plan;
 use crate::world::ClientPanic;
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Failure {
-    pub kind: Kind,
-    pub invariant: Option<Invariant>,
-    pub evidence: String,
-    /// The last of what happened, oldest first.
-    pub events: Vec<String>,
-}
 
 pub(super) const VACUOUS: &str = "a vacuous run";
 
