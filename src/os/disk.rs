@@ -325,6 +325,18 @@ impl File for TokioFile {
         Ok(bytes.freeze())
     }
 
+    async fn read_plainly(&self, at: u64, len_max: u32) -> io::Result<Bytes> {
+        let descriptor = self.0.descriptor()?;
+        let system = self.system();
+
+        let read = move || {
+            let mut bytes = BytesMut::with_capacity(len_max as usize);
+            let calls = FileCalls { system, file: &descriptor };
+            transfer::fill_from_device(&calls, at, len_max, &mut bytes).map(|()| bytes.freeze())
+        };
+        self.0.permits().reads.run(read).await
+    }
+
     fn drop_cache(&self) -> io::Result<()> {
         self.system().drop_pages(&*self.0.descriptor()?, None)
     }

@@ -30,7 +30,7 @@ use crate::log::offsets::LogOffsets;
 use crate::log::pending_flush::PendingFlush;
 use crate::log::producer_state::ProducerStates;
 use crate::log::read::{OffsetOutOfRange, ReadError, ReadPlan, ReadRequest};
-use crate::log::recovery::listing::remove_if_exists;
+use crate::log::deleted_files::remove_if_exists;
 use crate::log::recovery::replay::RestoredProducers;
 use crate::log::segments::Segments;
 use crate::log::small_appends::{SmallFlush, Unflushed};

@@ -159,6 +159,17 @@ pub trait File: Clone + Send + Sync + 'static {
     /// of the file.
     fn read_at(&self, at: u64, len_max: u32) -> impl Future<Output = io::Result<Bytes>> + Send;
 
+    /// As `read_at`, by the plainest call that the system has. Recovery confirms with it what faster
+    /// reads have shown, before it removes records.
+    #[doc(hidden)]
+    fn read_plainly(
+        &self,
+        at: u64,
+        len_max: u32,
+    ) -> impl Future<Output = io::Result<Bytes>> + Send {
+        self.read_at(at, len_max)
+    }
+
     /// Drops the synced pages of the file from the page cache, also those that only seem synced after a failed
     /// sync. Later reads come from the device, and show what survives a power loss.
     fn drop_cache(&self) -> io::Result<()> {

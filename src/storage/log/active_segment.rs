@@ -10,7 +10,7 @@ use crate::env::disk::{Disk, File, Open};
 use crate::log::LogConfig;
 use crate::log::index::{OFFSET_ENTRY_BYTES, OffsetEntry, SegmentIndex, TIME_ENTRY_BYTES};
 use crate::log::packed::no_files;
-use crate::log::recovery::load::LoadedSegment;
+use crate::log::recovery::facts::LoadedSegment;
 use crate::log::segment::{ClosedSegment, FileKind, Measured, segment_path};
 use crate::log::txn_index::TxnChecksum;
 use crate::protocol::records::batch::BatchHeader;

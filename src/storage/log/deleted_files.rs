@@ -11,7 +11,7 @@ use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::disk::Disk;
 use crate::log::partition_metadata::PARTITION_METADATA_FILE;
-use crate::log::segment::{FILE_KINDS, deleted_segment_path};
+use crate::log::segment::{FILE_KINDS, FileKind, deleted_segment_path, segment_path};
 use crate::log::write_error::WriteError;
 use crate::types::Offset;
 use crate::types::bound::Bound;
@@ -30,6 +30,30 @@ pub(crate) fn retry_pauses<E: Env>(env: &E) -> impl Iterator<Item = Duration> + 
 pub fn paths(dir: &Path, bases: &[Offset]) -> Vec<PathBuf> {
     let files = |&base: &Offset| FILE_KINDS.map(|kind| deleted_segment_path(dir, base, kind));
     bases.iter().flat_map(files).collect()
+}
+
+/// Removes the files of a segment. The records are removed last, because the other files are useless
+/// without them.
+pub(super) fn remove_segment<E: Env>(env: &E, dir: &Path, base: Offset) -> io::Result<()> {
+    for kind in [FileKind::Index, FileKind::TimeIndex, FileKind::TxnIndex, FileKind::Log] {
+        remove_if_exists(env, &segment_path(dir, base, kind))?;
+    }
+    Ok(())
+}
+
+/// Removes the index files of a segment. The next start rebuilds both if one is missing.
+pub(super) fn remove_index<E: Env>(env: &E, dir: &Path, base: Offset) -> io::Result<()> {
+    for kind in [FileKind::Index, FileKind::TimeIndex] {
+        remove_if_exists(env, &segment_path(dir, base, kind))?;
+    }
+    Ok(())
+}
+
+pub(super) fn remove_if_exists<E: Env>(env: &E, path: &Path) -> io::Result<()> {
+    match env.disk().remove(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
 }
 
 /// Removes the files. Those that fail are tried again in the background, because they hold disk space.

@@ -12,10 +12,9 @@ use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::disk::{Disk, File, Open};
 use crate::log::Log;
-use crate::log::deleted_files;
 use crate::log::largest_timestamp::TimeCheck;
 use crate::log::read::{LogView, ReadError};
-use crate::log::recovery::listing::remove_if_exists;
+use crate::log::deleted_files::{self, remove_if_exists};
 use crate::log::segment::{
     FILE_KINDS, FileKind, LargestTimestamp, Measured, deleted_segment_path, segment_path,
 };

@@ -1,45 +1,50 @@
 //! Opens a log. After a clean shutdown this lists its files, and reads the end of the last segment. After a
 //! crash it reads everything after the recovery point.
+//!
+//! An opening has several rounds, because what one changes is what the next one reads: the names in
+//! the directory, the end of the log, the closed segments, its start, the producers, and the
+//! transaction indexes. `opening` leads through them, and each has the same three parts.
+//!
+//! | Part | Does | Files |
+//! |---|---|---|
+//! | Observe | Lists and reads, and changes nothing | `observe`, `load`, `epochs`, `replay`, `txn_indexes` |
+//! | Plan | Turns `facts` into `step`s, a request to read more, or a refusal, without a disk | `plan` |
+//! | Execute | Carries the steps out in order | `execute`, `index_files`, `second_look` |
+//!
+//! Only a `cut` removes records. `recovery/tests` has the hard cases with their whole plans.
 
-use std::io::{self, IoSlice};
-use std::ops::Range;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use self::listing::LogFiles;
-use self::load::LoadedSegment;
-use self::replay::{ReplayRange, RestoredProducers};
-use self::txn_indexes::TxnRecovery;
-use crate::env::disk::{Disk, File, Open};
+use self::facts::{Damage, Known};
+use self::opening::{Failure, Mode, Opening};
+use self::step::FileName;
+use crate::env::disk::{Disk, Open};
 use crate::env::{Env, FileOf};
-use crate::log::active_segment::ActiveSegment;
-use crate::log::checkpoint::LEADER_EPOCH_FILE;
-use crate::log::checkpoint::PendingCheckpoint;
-use crate::log::checksums::{CHECKSUMS_FILE, LogChecksums};
-use crate::log::epochs::{LeaderEpochs, StaleLeaderEpoch};
-use crate::log::offsets::LogOffsets;
-use crate::log::partition_metadata::{self, PARTITION_METADATA_FILE};
-use crate::log::pending_flush::PendingFlush;
-use crate::log::producer_state::ProducerStates;
-use crate::log::read::{ReadError, ignore_unreadable};
-use crate::log::segment::{ClosedSegment, FileKind, segment_path};
-use crate::log::segments::Segments;
+use crate::log::epochs::StaleLeaderEpoch;
+use crate::log::segment::segment_path;
 use crate::log::unwritten_indexes::UnwrittenIndexes;
 use crate::log::verify::UNKNOWN_END;
 use crate::log::write_error::is_out_of_resources;
 use crate::log::{Log, LogConfig};
 use crate::types::{LeaderEpoch, Offset, TopicId};
 
-mod epoch_check;
-pub(super) mod listing;
+mod cut;
+mod epochs;
+mod execute;
+pub(super) mod facts;
+pub(super) mod index_files;
 pub(super) mod load;
-mod lost_start;
+mod observe;
+mod opening;
+mod plan;
 pub(super) mod replay;
-mod segments;
+mod second_look;
+mod step;
+#[cfg(test)]
+mod tests;
 mod txn_indexes;
-
-/// The largest text file in the directory of a log.
-const TEXT_BYTES_MAX: u32 = 16 << 20;
 
 /// The checkpoint entries of a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -170,20 +175,43 @@ impl<E: Env> Log<E> {
         dir: &Path,
         topic_id: TopicId,
         config: Arc<LogConfig>,
-        KnownState { checkpoints: known, synced_end, trusts_base_offsets }: KnownState,
+        state: KnownState,
         now_ms: i64,
     ) -> Result<RecoveredLog<E>, OpenError> {
-        let opening =
-            Opening { env, dir, topic_id, config, known, synced_end, trusts_base_offsets, now_ms };
-        let mut corrupt_segments = Vec::new();
-        let (mut log, report) = opening.run(&mut corrupt_segments).await?;
+        let known = Known::new(topic_id, &config, state);
+        let place = Place { env, dir, config: &config };
+        let mut opening = Opening::new(place, known, now_ms, Mode::Execute);
+
+        let mut log = opening.open().await.map_err(|failure| explain(dir, &known, failure))?;
         log.assert_nothing_past_end();
 
         // The next checkpoint vouches for its start, and nothing else would flush it before.
-        if report.created && known.log_start > Offset(0) && !known.synced_by_owner {
-            log.flush().await.map_err(|error| opening.io(error))?;
+        let Opening { report, corrupt_segments, .. } = opening;
+        if report.created && known.log_start > Offset(0) && !state.checkpoints.synced_by_owner {
+            log.flush().await.map_err(|error| explain(dir, &known, error.into()))?;
         }
         Ok(RecoveredLog { log, report, corrupt_segments })
+    }
+
+    /// What `recover` would do with the log at `dir`. This changes nothing.
+    pub(crate) async fn preview(
+        env: E,
+        dir: &Path,
+        topic_id: TopicId,
+        config: Arc<LogConfig>,
+        state: KnownState,
+    ) -> Preview {
+        let known = Known::new(topic_id, &config, state);
+        let place = Place { env, dir, config: &config };
+        let mut opening = Opening::new(place, known, 0, Mode::Preview);
+
+        let ending = match opening.open().await {
+            Ok(_) => PreviewEnding::Opens,
+            Err(Failure::Undecided) => PreviewEnding::Undecided,
+            Err(failure) => PreviewEnding::Fails(explain(dir, &known, failure)),
+        };
+        let notable = opening.described.into_iter().filter(|step| step.is_notable);
+        Preview { steps: notable.map(|step| step.text).collect(), ending }
     }
 
     /// Creates an empty log at `start`, in place of what `dir` may have of an earlier one. An interrupted call
@@ -196,373 +224,79 @@ impl<E: Env> Log<E> {
         start: Offset,
         now_ms: i64,
     ) -> Result<Log<E>, OpenError> {
-        let known = CheckpointState { log_start: start, ..CheckpointState::default() };
-        let opening = Opening {
-            env,
-            dir,
-            topic_id,
-            config,
-            known,
-            synced_end: Offset(0),
-            trusts_base_offsets: false,
-            now_ms,
-        };
-        let listing = listing::list(&opening.env, dir, start..start)
-            .await
-            .map_err(|error| opening.io(error))?;
-        Ok(opening.start_anew(&listing, RecoveryReport::default())?.0)
+        let checkpoints = CheckpointState { log_start: start, ..CheckpointState::default() };
+        let state = KnownState { checkpoints, ..KnownState::default() };
+        let known = Known::new(topic_id, &config, state);
+
+        let place = Place { env, dir, config: &config };
+        let mut opening = Opening::new(place, known, now_ms, Mode::Execute);
+        opening.replace().await.map_err(|failure| explain(dir, &known, failure))
     }
 }
 
-struct Opening<'a, E: Env> {
+/// What an opening would cut or rebuild.
+pub(crate) struct Preview {
+    pub steps: Vec<String>,
+    pub ending: PreviewEnding,
+}
+
+pub(crate) enum PreviewEnding {
+    Opens,
+    /// What follows the steps can only be read once they are executed.
+    Undecided,
+    Fails(OpenError),
+}
+
+/// The directory of the log that is opened.
+struct Place<'a, E: Env> {
     env: E,
     dir: &'a Path,
-    topic_id: TopicId,
-    config: Arc<LogConfig>,
-    known: CheckpointState,
-    /// See `KnownState` for these two.
-    synced_end: Offset,
-    trusts_base_offsets: bool,
-    now_ms: i64,
+    config: &'a Arc<LogConfig>,
 }
 
-/// The segments on the disk, after incomplete batches at the end were removed.
-struct LoadedSegments<F> {
-    /// All segments but the last one.
-    closed: Vec<ClosedSegment>,
-    last: LoadedSegment,
-    epochs: LeaderEpochs,
-    epochs_changed: bool,
-    /// Set if everything after the recovery point was scanned: the index files that were written.
-    index_files: Option<Vec<F>>,
-}
-
-impl<F> LoadedSegments<F> {
-    fn first_base(&self) -> Offset {
-        self.closed.first().map_or(self.last.base, |closed| closed.base)
-    }
-}
-
-impl<E: Env> Opening<'_, E> {
-    async fn run(
-        &self,
-        corrupt_segments: &mut Vec<Offset>,
-    ) -> Result<(Log<E>, RecoveryReport), OpenError> {
-        let mut report = RecoveryReport::default();
-        let listing = match listing::list(&self.env, self.dir, self.durable_offsets()).await {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            other => Some(other.map_err(|error| self.io(error))?),
-        };
-        let Some(mut listing) = listing else { return self.create(report) };
-        if listing.is_deleted {
-            return Err(OpenError::Deleted { dir: self.dir.to_owned() });
-        }
-        self.check_identity().await?;
-        if listing.segments.is_empty() {
-            return self.create(report);
-        }
-        let recorded = self.read_checksums(&listing).await.map_err(|error| self.io(error))?;
-        let mut loaded = self.load(&listing, &recorded, &mut report, corrupt_segments).await?;
-        let (start, end) = (self.known.log_start, loaded.last.end);
-        if end < start || (end == start && self.known.is_start_uncommitted) {
-            // All its records were deleted. They may have diverged, so their producers are forgotten, too.
-            return self.start_anew(&listing, report);
-        }
-
-        let replaced = self.replace_lost_start(&mut listing, &mut loaded).await;
-        corrupt_segments.extend(replaced.map_err(|error| self.io(error))?);
-
-        let mut log = self.assemble(loaded, &listing, &recorded, &mut report).await?;
-        if listing.has_checksums {
-            log.pending_checkpoint.on_checksums_found();
-        }
-        if log.segments.checksums(&log.epochs) != recorded {
-            log.pending_checkpoint.on_checksums_changed();
-        }
-        Ok((log, report))
-    }
-
-    /// The metadata log needs no records below its recovery point, which is its snapshot.
-    fn durable_offsets(&self) -> Range<Offset> {
-        let CheckpointState { log_start, recovery_point, .. } = self.known;
-        log_start..if self.topic_id == TopicId::METADATA {
-            log_start
-        } else {
-            recovery_point.max(self.synced_end)
-        }
-    }
-
-    fn has_gaps(&self) -> bool {
-        self.known.cleaned_end.is_some() || self.config.cleanup_compact
-    }
-
-    /// A corrupt file counts as none.
-    async fn read_checksums(&self, listing: &LogFiles) -> io::Result<LogChecksums> {
-        if !listing.has_checksums {
-            return Ok(LogChecksums::default());
-        }
-        let text = ignore_unreadable(read_text(&self.env, &self.dir.join(CHECKSUMS_FILE)).await)?;
-        Ok(text.as_deref().and_then(LogChecksums::parse).unwrap_or_default())
-    }
-
-    fn create(&self, mut report: RecoveryReport) -> Result<(Log<E>, RecoveryReport), OpenError> {
-        let CheckpointState { durable_end, log_start, .. } = self.known;
-        if durable_end > log_start {
-            let what = "there are no records".to_owned();
-            return Err(self.damaged(log_start, log_start, 0, what));
-        }
-        let log = create(&self.env, self.dir, self.topic_id, &self.config, log_start, self.now_ms)
-            .map_err(|error| self.io(error))?;
-        report.created = true;
-        (report.start, report.end) = (log.start(), log.end());
-        Ok((log, report))
-    }
-
-    /// Starts again with an empty log at its start offset.
-    fn start_anew(
-        &self,
-        listing: &LogFiles,
-        mut report: RecoveryReport,
-    ) -> Result<(Log<E>, RecoveryReport), OpenError> {
-        // The newest one is removed first, so that an interruption leaves no gap.
-        for &base in listing.segments.keys().rev() {
-            listing::remove_segment(&self.env, self.dir, base).map_err(|error| self.io(error))?;
-        }
-        report.deleted_segments = listing.segments.keys().copied().collect();
-        for &offset in &listing.snapshots {
-            self.remove_snapshot(offset)?;
-        }
-        let epochs = self.dir.join(LEADER_EPOCH_FILE);
-        listing::remove_if_exists(&self.env, &epochs).map_err(|error| self.io(error))?;
-        let start = self.known.log_start;
-        let known = CheckpointState { recovery_point: start, durable_end: start, ..self.known };
-        Opening { known, env: self.env.clone(), config: self.config.clone(), ..*self }
-            .create(report)
-    }
-
-    async fn check_identity(&self) -> Result<(), OpenError> {
-        let path = self.dir.join(PARTITION_METADATA_FILE);
-        let text = read_text(&self.env, &path).await.map_err(|error| self.io(error))?;
-        match text.as_deref().and_then(partition_metadata::parse) {
-            Some(found) if found != self.topic_id => {
-                let (dir, expected) = (self.dir.to_owned(), self.topic_id);
-                Err(OpenError::TopicIdMismatch { dir, found, expected })
+impl<E: Env> Place<'_, E> {
+    fn path(&self, file: &FileName) -> PathBuf {
+        match file {
+            &FileName::OfSegment { stage: step::Stage::Live, base, kind } => {
+                segment_path(self.dir, base, kind)
             }
-            Some(_) => Ok(()),
-            // A crash interrupted the creation of the log, or the log is from a time before topics had ids.
-            None => self.write_identity().await.map_err(|error| self.io(error)),
+            FileName::OfSegment { .. } => self.dir.join(file.to_string()),
+            FileName::Other(name) => self.dir.join(name),
         }
     }
 
-    async fn write_identity(&self) -> io::Result<()> {
-        write_identity(&self.env, self.dir, self.topic_id)?.sync().await
-    }
-
-    async fn assemble(
-        &self,
-        loaded: LoadedSegments<FileOf<E>>,
-        listing: &LogFiles,
-        recorded: &LogChecksums,
-        report: &mut RecoveryReport,
-    ) -> Result<Log<E>, OpenError> {
-        let start = self.start_of(&loaded);
-        let first_base = loaded.first_base();
-        let LoadedSegments { closed, last, mut epochs, epochs_changed, index_files } = loaded;
-        let has_empty_epoch = epochs.truncate_end(last.end);
-        let scanned = index_files.is_some();
-        let end = last.end;
-        let active = ActiveSegment::reopened(last, None, self.now_ms);
-        let unwritten_indexes = report.unwritten_indexes.clone();
-        let mut segments = Segments::new(&self.env, self.dir, closed, active, unwritten_indexes);
-        let snapshots = self.usable_snapshots(listing, first_base, end, scanned)?;
-        let point = self.known.recovery_point;
-        if !self.known.clean_shutdown && snapshots.contains(&point) {
-            self.sync_snapshot(point).await.map_err(|error| self.io(error))?;
-        }
-        let span = ReplayRange {
-            end,
-            // An entry is written before its marker, so a crash may leave one although the log is whole.
-            rewrite_from: (scanned || !self.known.clean_shutdown).then_some(self.replay_start(end)),
-            synced_by_owner: self.known.synced_by_owner,
-            now_ms: self.now_ms,
-            expiration_ms: self.config.producer_id_expiration_ms,
-        };
-        let restored =
-            self.restore_transactions(&mut segments, listing, recorded, &snapshots, &span).await;
-        let restored = restored.map_err(|error| self.unreadable(error))?;
-        // After a scan the log needs a checkpoint before its recovery point may rise.
-        let recovery_point =
-            if scanned { self.known.recovery_point.clamp(start, end) } else { end };
-        let mut pending_checkpoint = PendingCheckpoint::recovered(
-            index_files.unwrap_or_default(),
-            restored.snapshots,
-            restored.replayed_bytes,
-        );
-        if has_empty_epoch {
-            pending_checkpoint.on_empty_epoch_in_file();
-        }
-        if epochs.truncate_start(start) || epochs_changed {
-            pending_checkpoint.on_epochs_changed();
-        }
-        // After a crash the names of the newest files may not be durable, nor the removal of truncated ones.
-        let directory = !self.known.clean_shutdown;
-        let parent = directory && first_base >= self.known.recovery_point;
-        (report.start, report.end) = (start, end);
-        Ok(Log {
-            config: self.config.clone(),
-            segments,
-            offsets: LogOffsets::recovered(start, end, recovery_point),
-            epochs,
-            producers: restored.producers,
-            pending_flush: PendingFlush::recovered(directory, parent),
-            pending_checkpoint,
-            cleaned_end: self.known.cleaned_end,
-            failed: false,
-        })
-    }
-
-    /// Restores the producers, and the transaction index of each segment.
-    async fn restore_transactions(
-        &self,
-        segments: &mut Segments<E>,
-        listing: &LogFiles,
-        recorded: &LogChecksums,
-        snapshots: &[Offset],
-        span: &ReplayRange,
-    ) -> Result<RestoredProducers, ReadError> {
-        let view = segments.view(span.end, [span.end; 2]);
-        let restored = replay::restore_producers(&view, snapshots, span).await?;
-
-        let mut recovery = TxnRecovery {
-            opening: self,
-            view: &view,
-            restored: &restored,
-            replayed_from: span.rewrite_from.unwrap_or(Offset(i64::MAX)),
-            carried: None,
-        };
-        for at in 0..=view.closed.len() {
-            let segment = view.segment(at);
-            let files = listing.segments[&segment.base];
-            let expected = recorded.txn_indexes.get(&segment.base.0).copied();
-            if let Some(checksum) = recovery.recover(&segment, files, expected).await? {
-                segments.set_txn_index(segment.base, checksum);
-            }
-        }
-        Ok(restored)
-    }
-
-    fn unreadable(&self, error: ReadError) -> OpenError {
-        match error {
-            ReadError::Io(error) => self.io(error),
-            ReadError::SegmentMissing => self.io(io::ErrorKind::NotFound.into()),
-            ReadError::TxnIndex { base } => self.damaged(base, base, 0, error.to_string()),
-            ReadError::Damaged { base, at } => {
-                self.damaged(base, base, at, "no batch where one must be".to_owned())
-            }
-        }
-    }
-
-    /// Up to this offset, snapshots and transaction indexes are synced in a log that ends at `end`.
-    ///
-    /// A truncation leaves the recovery point one below its cut. If the cleaned batches end at that
-    /// cut, an earlier checkpoint has covered them, and only the snapshot has their producers.
-    fn replay_start(&self, end: Offset) -> Offset {
-        let point = self.known.recovery_point;
-        let is_cut_there = |cleaned: &Offset| cleaned.0 - 1 == point.0 && *cleaned <= end;
-        self.known.cleaned_end.filter(is_cut_there).unwrap_or(point)
-    }
-
-    /// The snapshots that can be used. After a crash these are only the synced ones. The one at the first
-    /// segment was synced before older segments were deleted.
-    fn usable_snapshots(
-        &self,
-        listing: &LogFiles,
-        first_base: Offset,
-        end: Offset,
-        scanned: bool,
-    ) -> Result<Vec<Offset>, OpenError> {
-        let synced = self.replay_start(end).max(first_base);
-        let limit = if scanned { end.min(synced) } else { end };
-        let above = listing.snapshots.partition_point(|&offset| offset <= limit);
-        for &offset in &listing.snapshots[above..] {
-            self.remove_snapshot(offset)?;
-        }
-        Ok(listing.snapshots[..above].to_vec())
-    }
-
-    fn remove_snapshot(&self, offset: Offset) -> Result<(), OpenError> {
-        let path = segment_path(self.dir, offset, FileKind::Snapshot);
-        listing::remove_if_exists(&self.env, &path).map_err(|error| self.io(error))
-    }
-
-    fn io(&self, error: io::Error) -> OpenError {
-        OpenError::Io { dir: self.dir.to_owned(), error }
-    }
-
-    fn io_in_segment(&self, base: Offset, error: io::Error) -> OpenError {
-        self.io(in_file(&segment_path(self.dir, base, FileKind::Log))(error))
-    }
-
-    fn damaged(&self, at: Offset, segment: Offset, position: u64, what: String) -> OpenError {
-        let durable_end = self.known.durable_end.max(self.known.recovery_point);
-        // A clean shutdown says that all was synced, and not how much that was.
-        let durable_end = match self.synced_end {
-            UNKNOWN_END => durable_end.max(at.plus(1)),
-            synced_end => durable_end.max(synced_end),
-        };
-        OpenError::Damaged { dir: self.dir.to_owned(), durable_end, at, segment, position, what }
+    fn open(&self, file: &FileName) -> io::Result<FileOf<E>> {
+        self.env.disk().open(&self.path(file), Open::Existing)
     }
 }
 
-/// Creates an empty log at `start`. Its first flush makes its directory durable as well.
-fn create<E: Env>(
-    env: &E,
-    dir: &Path,
-    topic_id: TopicId,
-    config: &Arc<LogConfig>,
-    start: Offset,
-    now_ms: i64,
-) -> io::Result<Log<E>> {
-    let disk = env.disk();
-    disk.create_dir_all(dir)?;
-    write_identity(env, dir, topic_id)?;
-    let mut active = ActiveSegment::new(start, now_ms);
-    active.create(disk, dir)?;
-    active.release();
-    Ok(Log {
-        config: config.clone(),
-        segments: Segments::new(env, dir, Vec::new(), active, Arc::default()),
-        offsets: LogOffsets::empty(start),
-        epochs: LeaderEpochs::default(),
-        producers: ProducerStates::default(),
-        pending_flush: PendingFlush::created(),
-        pending_checkpoint: PendingCheckpoint::created(),
-        cleaned_end: None,
-        failed: false,
-    })
+/// Adds the directory, and what the checkpoints have promised, to a failure.
+fn explain(dir: &Path, known: &Known, failure: Failure) -> OpenError {
+    let dir = dir.to_owned();
+    match failure {
+        Failure::Io(error) => OpenError::Io { dir, error },
+        Failure::Deleted => OpenError::Deleted { dir },
+        Failure::OtherTopic(found) => {
+            OpenError::TopicIdMismatch { dir, found, expected: known.topic_id }
+        }
+        Failure::Damaged(Damage { offset, segment, position, what }) => {
+            // A clean shutdown says that all was synced, and not how much that was.
+            let synced_end =
+                if known.synced_end == UNKNOWN_END { offset.plus(1) } else { known.synced_end };
+            let durable_end = known.durable_end.max(known.recovery_point).max(synced_end);
+            OpenError::Damaged { dir, durable_end, at: offset, segment, position, what }
+        }
+        Failure::Undecided => unreachable!("only a preview leaves a step unexecuted"),
+    }
 }
 
-fn write_identity<E: Env>(env: &E, dir: &Path, topic_id: TopicId) -> io::Result<FileOf<E>> {
-    let file = env.disk().open(&dir.join(PARTITION_METADATA_FILE), Open::OrCreate)?;
-    file.set_len(0)?;
-    file.write_at(0, &[IoSlice::new(partition_metadata::render(topic_id).as_bytes())])?;
-    Ok(file)
-}
-
-/// Adds the name of the file to an error of the disk.
-fn in_file(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
-    move |error| match path.file_name() {
-        Some(name) if !is_out_of_resources(&error) => {
-            io::Error::new(error.kind(), format!("{}: {error}", name.display()))
+/// Adds the name of the file to an error of the disk. A lack of resources keeps its error number,
+/// by which the caller decides to wait.
+fn in_file(file: Option<FileName>, error: io::Error) -> io::Error {
+    match file {
+        Some(file) if !is_out_of_resources(&error) => {
+            io::Error::new(error.kind(), format!("{file}: {error}"))
         }
         _ => error,
-    }
-}
-
-/// Reads a text file. `None` if it does not exist, or is not text.
-async fn read_text<E: Env>(env: &E, path: &Path) -> io::Result<Option<String>> {
-    match env.disk().read(path, TEXT_BYTES_MAX).await {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        read => Ok(String::from_utf8(read.map_err(in_file(path))?.into()).ok()),
     }
 }

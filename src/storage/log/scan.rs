@@ -17,10 +17,10 @@ use crate::types::Offset;
 
 /// The first size of a chunk when only headers are read. It grows if the batches are small.
 const CHUNK_BYTES_MIN: u32 = 4 << 10;
-const CHUNK_BYTES_MAX: u32 = 1 << 20;
+pub(super) const CHUNK_BYTES_MAX: u32 = 1 << 20;
 
 /// The checksum covers a batch from this position on.
-const CHECKED_AT: usize = 21;
+pub(super) const CHECKED_AT: usize = 21;
 
 pub struct BatchScanner<F> {
     file: F,

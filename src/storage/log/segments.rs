@@ -16,8 +16,8 @@ use crate::log::deleted_files;
 use crate::log::epochs::LeaderEpochs;
 use crate::log::packed::{Packer, Unpacker};
 use crate::log::read::{ActiveSegmentView, LogView, SegmentView};
-use crate::log::recovery::listing;
-use crate::log::recovery::load::{self, LoadedSegment};
+use crate::log::recovery::facts::LoadedSegment;
+use crate::log::recovery::index_files::{self, LongerIndex};
 use crate::log::retention::SegmentSummary;
 use crate::log::segment::{
     ClosedSegment, FileKind, LargestTimestamp, Measured, deleted_segment_path, segment_path,
@@ -33,8 +33,7 @@ use crate::types::bound::Bound;
 /// A segment whose files are open, so that truncating them needs no more file descriptors.
 pub struct ReopenedSegment<E: Env> {
     active: ActiveSegment<FileOf<E>>,
-    /// With the bytes that they keep.
-    longer_indexes: Vec<(FileOf<E>, u64)>,
+    longer_indexes: Vec<LongerIndex<FileOf<E>>>,
 }
 
 pub struct Segments<E: Env> {
@@ -327,7 +326,7 @@ impl<E: Env> Segments<E> {
         self.unwritten_indexes = Arc::default();
         let is_unwritten = self.active.index().is_unwritten();
         if is_unwritten {
-            listing::remove_index(&self.env, &self.dir, self.active.base())?;
+            deleted_files::remove_index(&self.env, &self.dir, self.active.base())?;
         }
         Ok(is_unwritten)
     }
@@ -340,7 +339,7 @@ impl<E: Env> Segments<E> {
 
     pub fn remove_snapshot(&self, offset: Offset) -> io::Result<()> {
         let path = segment_path(&self.dir, offset, FileKind::Snapshot);
-        listing::remove_if_exists(&self.env, &path)
+        deleted_files::remove_if_exists(&self.env, &path)
     }
 
     /// Completes the files of the active segment, so that it can be closed.
@@ -368,7 +367,7 @@ impl<E: Env> Segments<E> {
     /// Removes the empty file that a failed `roll` may have left.
     pub fn remove_unused(&self, base: Offset) -> io::Result<()> {
         assert!(base > self.active.base(), "only a segment that was never active is unused");
-        listing::remove_if_exists(&self.env, &segment_path(&self.dir, base, FileKind::Log))
+        deleted_files::remove_if_exists(&self.env, &segment_path(&self.dir, base, FileKind::Log))
     }
 
     /// Closes the files, and frees the buffers.
@@ -455,10 +454,11 @@ impl<E: Env> Segments<E> {
         let mut active = ActiveSegment::reopened(loaded, txn_index, now_ms);
         active.open(disk, &self.dir)?;
         let index = active.index();
-        let mut longer = load::open_longer_indexes(&self.env, &self.dir, segment.base, index)?;
+        let mut longer = index_files::open_longer(&self.env, &self.dir, segment.base, index)?;
         if let Some(kept) = txn_index {
-            let path = segment_path(&self.dir, segment.base, FileKind::TxnIndex);
-            longer.push((disk.open(&path, Open::OrCreate)?, kept.bytes().into()));
+            let kind = FileKind::TxnIndex;
+            let file = disk.open(&segment_path(&self.dir, segment.base, kind), Open::OrCreate)?;
+            longer.push(LongerIndex { file, kind, kept_bytes: kept.bytes().into() });
         }
         Ok(ReopenedSegment { active, longer_indexes: longer })
     }
@@ -474,8 +474,8 @@ impl<E: Env> Segments<E> {
             // An index that keeps all its entries may have unsynced ones, too.
             cut.extend(self.active.index_files().cloned());
         }
-        for (file, bytes) in longer_indexes {
-            file.set_len(bytes)?;
+        for LongerIndex { file, kept_bytes, .. } in longer_indexes {
+            file.set_len(kept_bytes)?;
             cut.push(file);
         }
         Arc::make_mut(&mut self.closed).retain(|closed| closed.base < active.base());
@@ -528,16 +528,16 @@ impl<E: Env> Segments<E> {
         let records = segment_path(dir, base, FileKind::Log);
         let unlinked_max = env.bound(Bound::UnlinkedBytes) as u64;
         if !env.disk().len(&records).is_ok_and(|bytes| bytes > unlinked_max) {
-            return listing::remove_segment(env, dir, base);
+            return deleted_files::remove_segment(env, dir, base);
         }
 
-        listing::remove_index(env, dir, base)?;
-        listing::remove_if_exists(env, &segment_path(dir, base, FileKind::TxnIndex))?;
+        deleted_files::remove_index(env, dir, base)?;
+        deleted_files::remove_if_exists(env, &segment_path(dir, base, FileKind::TxnIndex))?;
 
         let renamed = deleted_segment_path(dir, base, FileKind::Log);
         if env.disk().rename(&records, &renamed).is_err() {
             // A full disk may have no room for the longer name.
-            return listing::remove_if_exists(env, &records);
+            return deleted_files::remove_if_exists(env, &records);
         }
         deleted_files::remove_in_background(env, vec![renamed]);
         Ok(())

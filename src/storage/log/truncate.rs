@@ -11,8 +11,8 @@ use crate::env::Env;
 use crate::env::disk::Disk;
 use crate::log::LogConfig;
 use crate::log::read::{LogView, ReadError, SegmentView};
-use crate::log::recovery::listing::SegmentFiles;
-use crate::log::recovery::load::{self, LoadedSegment};
+use crate::log::recovery::facts::{LoadedSegment, SegmentFiles};
+use crate::log::recovery::load;
 use crate::log::recovery::replay::{self, RestoredProducers};
 use crate::log::segment::{FileKind, segment_path};
 use crate::log::txn_index::{self, TxnChecksum};
@@ -88,7 +88,7 @@ impl<E: Env> Truncation<E> {
         let limit = Some(to);
         let loaded =
             load::load_tail(&view.env, &view.dir, segment.base, files, &self.config, limit).await?;
-        if loaded.invalid.is_some() {
+        if loaded.flaw.is_some() {
             return Err(ReadError::Damaged { base: segment.base, at: loaded.size }.into());
         }
         let end = loaded.end;

@@ -14,7 +14,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use ottla_base::{error, info, warn};
+use ottla_base::{error, warn};
 use tokio::sync::mpsc;
 
 use crate::config::topic::TopicConfig;
@@ -354,7 +354,7 @@ impl Storage {
         let config = Arc::new(log_config(config, expiration_ms, self.env.random_u64()));
         let first_offset = Offset(self.env.first_value(Counter::Offset(&topic.name)));
         let mut retried = false;
-        let (RecoveredLog { log, report: recovered, corrupt_segments }, now_ms) = loop {
+        let (RecoveredLog { log, corrupt_segments, .. }, now_ms) = loop {
             let (env, now_ms) = (self.env.clone(), self.env.clock().wall_ms());
             known.log_start = known.log_start.max(first_offset);
             let state = KnownState { checkpoints: known, synced_end, trusts_base_offsets: false };
@@ -384,10 +384,6 @@ impl Storage {
                 }
             }
         };
-        if recovered.truncated_bytes > 0 || !recovered.deleted_segments.is_empty() {
-            info!(log = %name, cut_bytes = recovered.truncated_bytes, end = %recovered.end,
-                "log truncated after an unclean shutdown");
-        }
         if log.end() < synced_end && synced_end != UNKNOWN_END {
             error!(log = %name, dir = %path.display(), end = %log.end(), %synced_end,
                 "committed records at the end of a log are missing or corrupt: check the disk. \

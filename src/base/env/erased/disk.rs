@@ -161,6 +161,14 @@ impl File for DynFile {
         self.0.read_at(at, len_max)
     }
 
+    fn read_plainly(
+        &self,
+        at: u64,
+        len_max: u32,
+    ) -> impl Future<Output = io::Result<Bytes>> + Send {
+        self.0.read_plainly(at, len_max)
+    }
+
     fn drop_cache(&self) -> io::Result<()> {
         self.0.drop_cache()
     }
@@ -322,6 +330,7 @@ trait FileObject: Any + Send + Sync {
     fn write_at(&self, at: u64, parts: &[IoSlice<'_>]) -> io::Result<()>;
     fn try_read_at(&self, at: u64, len_max: u32, into: &mut BytesMut) -> io::Result<Option<u32>>;
     fn read_at(&self, at: u64, len_max: u32) -> Boxed<'_, io::Result<Bytes>>;
+    fn read_plainly(&self, at: u64, len_max: u32) -> Boxed<'_, io::Result<Bytes>>;
     fn drop_cache(&self) -> io::Result<()>;
     fn evict(&self, bytes: Range<u64>);
     fn sync(&self) -> Boxed<'_, io::Result<()>>;
@@ -359,6 +368,10 @@ impl<F: File> FileObject for Erased<F> {
 
     fn read_at(&self, at: u64, len_max: u32) -> Boxed<'_, io::Result<Bytes>> {
         Box::pin(self.0.read_at(at, len_max))
+    }
+
+    fn read_plainly(&self, at: u64, len_max: u32) -> Boxed<'_, io::Result<Bytes>> {
+        Box::pin(self.0.read_plainly(at, len_max))
     }
 
     fn drop_cache(&self) -> io::Result<()> {

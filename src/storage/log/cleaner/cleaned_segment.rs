@@ -14,7 +14,7 @@ use crate::log::cleaner::filter::FilteredBatches;
 use crate::log::cleaner::replacement::SegmentReplacement;
 use crate::log::index::{OffsetEntry, SegmentIndex};
 use crate::log::read::SegmentView;
-use crate::log::recovery::listing;
+use crate::log::deleted_files;
 use crate::log::segment::{ClosedSegment, FileKind, Measured, cleaned_segment_path};
 use crate::log::txn_index::AbortedTxn;
 use crate::log::write_error::WriteError;
@@ -190,12 +190,12 @@ impl<E: Env> CleanedSegment<E> {
         let cleaned = entries.iter().filter(|entry| entry.name.ends_with(".cleaned"));
         let mut others =
             cleaned.map(|entry| self.dir.join(&entry.name)).filter(|path| *path != own);
-        others.try_for_each(|path| listing::remove_if_exists(&self.env, &path))
+        others.try_for_each(|path| deleted_files::remove_if_exists(&self.env, &path))
     }
 
     /// Removes the files. If even that needs space, they stay until the next replacement, or the next start.
     pub fn discard(&self) -> Result<(), WriteError> {
-        let remove = |kind| listing::remove_if_exists(&self.env, &self.path(kind));
+        let remove = |kind| deleted_files::remove_if_exists(&self.env, &self.path(kind));
         match KINDS.into_iter().try_for_each(remove).map_err(WriteError::of_write) {
             Err(WriteError::DiskFull(_)) => Ok(()),
             removed => removed,

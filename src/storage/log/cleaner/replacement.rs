@@ -16,7 +16,6 @@ use std::sync::Arc;
 use crate::env::Env;
 use crate::env::disk::Disk;
 use crate::log::deleted_files;
-use crate::log::recovery::listing;
 use crate::log::segment::{
     ClosedSegment, FILE_KINDS, FileKind, cleaned_segment_path, deleted_segment_path, segment_path,
     swap_segment_path,
@@ -101,12 +100,12 @@ impl<E: Env> SegmentReplacement<E> {
     pub async fn discard(&self) -> io::Result<()> {
         let base = self.segment.base;
         for kind in self.kinds() {
-            listing::remove_if_exists(&self.env, &swap_segment_path(&self.dir, base, kind))?;
+            deleted_files::remove_if_exists(&self.env, &swap_segment_path(&self.dir, base, kind))?;
         }
         // The remaining files alone would look like a complete replacement, so this is synced first.
         self.env.disk().sync_dir(&self.dir).await?;
         for kind in self.kinds() {
-            listing::remove_if_exists(&self.env, &cleaned_segment_path(&self.dir, base, kind))?;
+            deleted_files::remove_if_exists(&self.env, &cleaned_segment_path(&self.dir, base, kind))?;
         }
         Ok(())
     }

@@ -1,64 +1,26 @@
-//! Loads one segment: its end, its indexes, and its leader epochs.
+//! Loads one segment: its end, its indexes, and its leader epochs. It changes nothing.
 //!
 //! `load_tail` trusts the segment, and reads only the headers after the last index entry. `scan_segment`
 //! trusts only the part before the recovery point, and verifies every checksum after it.
 
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
+use super::Place;
+use super::facts::{Flaw, Known, LoadedSegment, SegmentFiles};
+use super::plan::batch::{self, learn_epoch, out_of_place};
 use crate::env::disk::{Disk, File, Open};
 use crate::env::{Env, FileOf};
 use crate::log::LogConfig;
-use crate::log::atomic_write::write_atomically;
 use crate::log::epochs::LeaderEpochs;
 use crate::log::index::{self, OffsetEntry, SegmentIndex, TimeEntry};
 use crate::log::largest_timestamp::TIME_CHECK_BYTES_MAX;
 use crate::log::read::ignore_unreadable;
-use crate::log::recovery::listing::SegmentFiles;
 use crate::log::scan::{BatchScanner, Step};
 use crate::log::segment::{FileKind, segment_path};
-use crate::log::write_error::WriteError;
 use crate::protocol::records::batch::BatchHeader;
 use crate::types::{LeaderEpoch, Offset};
-
-/// A segment that was loaded.
-pub struct LoadedSegment {
-    pub base: Offset,
-    /// Bytes of whole, valid batches.
-    pub size: u64,
-    /// Bytes of the file.
-    pub file_bytes: u64,
-    /// The offset after the last batch; the base of an empty segment.
-    pub end: Offset,
-    /// As `end`, but before the last batch if that follows a gap. Its offset may be corrupt then.
-    pub certain_end: Offset,
-    /// A synced batch with a wrong checksum is among the valid ones, and waits for its repair.
-    pub has_corrupt_batch: bool,
-    pub first_timestamp_ms: Option<i64>,
-    pub index: SegmentIndex,
-    /// Why the valid part ends before the end of the file.
-    pub invalid: Option<String>,
-    pub scanned_bytes: u64,
-}
-
-/// How much of the log can be trusted.
-#[derive(Clone, Copy)]
-pub struct ScanPolicy {
-    pub recovery_point: Offset,
-    /// Offsets may be missing between batches.
-    pub gaps: bool,
-    /// See `KnownState`.
-    pub trusts_base_offsets: bool,
-    /// The log has ended at the recovery point, unless that entry is lost.
-    pub clean_shutdown: bool,
-    /// Later leader epochs are ignored.
-    pub epoch_max: LeaderEpoch,
-    /// A wrong checksum below this offset is no torn write.
-    pub synced_end: Offset,
-    pub log_start: Offset,
-    /// Where the segment after the scanned one begins.
-    pub next_base: Option<Offset>,
-}
 
 /// The index entry at which to begin.
 struct Entry {
@@ -92,26 +54,23 @@ pub async fn load_tail<E: Env>(
     let mut scanner = BatchScanner::new(log.clone(), at, valid_bytes);
     let first_timestamp_ms = first_timestamp(&log, file_bytes).await?;
     let mut end = entry.start;
-    let mut invalid = None;
-    loop {
+    let flaw = loop {
         match scanner.header().await? {
-            Step::Batch(batch) if limit.is_some_and(|limit| batch.last_offset() >= limit) => break,
+            Step::Batch(batch) if limit.is_some_and(|limit| batch.last_offset() >= limit) => {
+                break None;
+            }
             Step::Batch(batch) => {
-                if let Some(error) = out_of_place(&batch, base, end) {
-                    invalid = Some(error);
-                    break;
+                if let Some(flaw) = out_of_place(&batch, base, end) {
+                    break Some(flaw);
                 }
                 entry.take(&batch, base, scanner.at(), config.index_interval_bytes);
                 end = batch.next_offset();
                 scanner.skip(&batch);
             }
-            Step::End => break,
-            Step::Invalid(error) => {
-                invalid = Some(error.to_string());
-                break;
-            }
+            Step::End => break None,
+            Step::Invalid(error) => break Some(Flaw::Corrupt(error)),
         }
-    }
+    };
     let size = scanner.at();
     let index = entry.index;
     Ok(LoadedSegment {
@@ -123,109 +82,99 @@ pub async fn load_tail<E: Env>(
         has_corrupt_batch: false,
         first_timestamp_ms,
         index,
-        invalid,
+        flaw,
         scanned_bytes: 0,
     })
 }
 
 /// Verifies the checksums of a segment, beginning with the last index entry before the recovery point.
-/// `expected` is the end of the previous segment.
-pub async fn scan_segment<E: Env>(
-    env: &E,
-    dir: &Path,
+/// `next` is the base of the following segment.
+pub(super) async fn scan_segment<E: Env>(
+    place: &Place<'_, E>,
+    known: &Known,
     base: Offset,
     files: SegmentFiles,
-    config: &LogConfig,
-    trust: ScanPolicy,
+    next: Option<Offset>,
     epochs: &mut LeaderEpochs,
 ) -> io::Result<LoadedSegment> {
+    let Place { env, dir, config } = place;
     let log = env.disk().open(&segment_path(dir, base, FileKind::Log), Open::Existing)?;
     let file_bytes = log.len()?;
-    let below = Some(Offset(trust.recovery_point.0 - 1));
+    let below = Some(Offset(known.recovery_point.0 - 1));
     let mut entry = entry::<E>(env, dir, base, files, below, &log, true).await?;
-    let (started_at, valid_bytes) = (entry.position, file_bytes.min(SEGMENT_BYTES_MAX));
-    let mut scanner = BatchScanner::thorough(log.clone(), started_at, valid_bytes);
-    let first_timestamp_ms = first_timestamp(&log, file_bytes).await?;
-    let mut end = entry.start;
-    let mut certain_end = end;
-    let mut has_corrupt_batch = false;
-    let mut invalid = None;
-    while invalid.is_none() {
-        match scanner.header().await? {
-            Step::Batch(batch) => {
-                let expected = if scanner.at() == started_at { None } else { Some(end) };
-                invalid = out_of_place(&batch, base, end)
-                    .or_else(|| gap(&batch, expected, trust))
-                    .or_else(|| older_leader(&batch, epochs, trust))
-                    .or(flipped_base_offset(&mut scanner, &batch, end, trust).await?);
-                if invalid.is_some() {
-                    break;
-                }
-                if let Err(error) = scanner.verify(&batch).await? {
-                    if !may_await_repair(&mut scanner, &batch, trust).await? {
-                        invalid = Some(error.to_string());
-                        break;
-                    }
-                    has_corrupt_batch = true;
-                }
-                // The next start trusts an entry below the recovery point. A power loss could keep a new one in
-                // the offset index, and take its timestamp from the time index.
-                let is_indexed = entry.last.is_some() && batch.last_offset() < trust.recovery_point;
-                let interval_bytes =
-                    if is_indexed { u32::MAX } else { config.index_interval_bytes };
-                entry.take(&batch, base, scanner.at(), interval_bytes);
-                learn_epoch(&batch, epochs, trust.epoch_max);
-                certain_end = if batch.base_offset() > end { end } else { batch.next_offset() };
-                end = batch.next_offset();
-                scanner.skip(&batch);
-            }
-            Step::End => break,
-            Step::Invalid(error) => invalid = Some(error.to_string()),
-        }
-    }
-    let size = scanner.at();
-    let scanned_bytes = size - started_at;
-    let mut index = entry.index;
-    index.add_time();
-    Ok(LoadedSegment {
-        base,
-        size,
+
+    let mut segment = LoadedSegment {
         file_bytes,
-        end,
-        certain_end,
-        has_corrupt_batch,
-        first_timestamp_ms,
-        index,
-        invalid,
-        scanned_bytes,
-    })
+        end: entry.start,
+        certain_end: entry.start,
+        first_timestamp_ms: first_timestamp(&log, file_bytes).await?,
+        ..LoadedSegment::empty(base)
+    };
+    let mut scanner =
+        BatchScanner::thorough(log, entry.position, file_bytes.min(SEGMENT_BYTES_MAX));
+
+    segment.flaw = loop {
+        let batch = match scanner.header().await? {
+            Step::Batch(batch) => batch,
+            Step::End => break None,
+            Step::Invalid(error) => break Some(Flaw::Corrupt(error)),
+        };
+
+        // A follower of a compacted log may begin a segment below its first batch.
+        let end = segment.end;
+        let is_first = scanner.at() == entry.position;
+        let misplaced = out_of_place(&batch, base, end)
+            .or_else(|| batch::lost_batches(known, &batch, end).filter(|_| !is_first))
+            .or_else(|| batch::older_leader(known, &batch, epochs));
+        if misplaced.is_some() {
+            break misplaced;
+        }
+        if batch::may_have_flipped_offset(known, &batch, end)
+            && following_offset(&mut scanner, &batch, next).await? < Some(batch.next_offset())
+        {
+            break Some(batch::unexpected_offset(&batch, end));
+        }
+
+        if let Err(error) = scanner.verify(&batch).await? {
+            let awaits_repair = batch::was_synced(known, &batch)
+                && following_offset(&mut scanner, &batch, next).await? == Some(batch.next_offset());
+            if !awaits_repair {
+                break Some(Flaw::Corrupt(error));
+            }
+            segment.has_corrupt_batch = true;
+        }
+
+        // The next start trusts an entry below the recovery point. A power loss could keep a new one in
+        // the offset index, and take its timestamp from the time index.
+        let is_indexed = entry.last.is_some() && batch.last_offset() < known.recovery_point;
+        let interval_bytes = if is_indexed { u32::MAX } else { config.index_interval_bytes };
+        entry.take(&batch, base, scanner.at(), interval_bytes);
+        learn_epoch(&batch, epochs, known.epoch_max);
+
+        segment.certain_end = if batch.base_offset() > end { end } else { batch.next_offset() };
+        segment.end = batch.next_offset();
+        scanner.skip(&batch);
+    };
+
+    segment.size = scanner.at();
+    segment.scanned_bytes = segment.size - entry.position;
+    segment.index = entry.index;
+    segment.index.add_time();
+    Ok(segment)
 }
 
-/// Whether the batch at the scanner's position, whose checksum is wrong, stays in the log. It must
-/// have been synced, and what follows it must confirm its length and its offsets.
-async fn may_await_repair<F: File>(
-    scanner: &mut BatchScanner<F>,
-    batch: &BatchHeader,
-    trust: ScanPolicy,
-) -> io::Result<bool> {
-    if batch.next_offset() > trust.synced_end {
-        return Ok(false);
-    }
-
-    Ok(following_offset(scanner, batch, trust).await? == Some(batch.next_offset()))
-}
-
-/// Where the log goes on after the batch at the scanner's position.
+/// Where the log goes on after the batch at the scanner's position. `next` is the base of the
+/// following segment.
 async fn following_offset<F: File>(
     scanner: &mut BatchScanner<F>,
     batch: &BatchHeader,
-    trust: ScanPolicy,
+    next: Option<Offset>,
 ) -> io::Result<Option<Offset>> {
     let position = scanner.at();
     scanner.skip(batch);
     let following = match scanner.header().await? {
-        Step::Batch(next) => Some(next.base_offset()),
-        Step::End => trust.next_base,
+        Step::Batch(following) => Some(following.base_offset()),
+        Step::End => next,
         Step::Invalid(_) => None,
     };
     scanner.seek(position);
@@ -233,24 +182,20 @@ async fn following_offset<F: File>(
     Ok(following)
 }
 
-/// Reads the epochs, up to `max`, of the batches of a segment that begin below `end`. Another segment begins at
-/// `next`. A batch with an unexpected offset is damaged, so its epoch is ignored.
-pub async fn learn_epochs<E: Env>(
-    env: &E,
-    dir: &Path,
-    base: Offset,
-    next: Option<Offset>,
+/// Reads the epochs, up to `max`, of the batches in `log` that begin below `end`. A batch outside the
+/// offsets of its `segment` is damaged, so its epoch is ignored.
+pub(super) async fn learn_epochs<F: File>(
+    log: &F,
+    segment: Range<Offset>,
     end: Offset,
     max: LeaderEpoch,
     epochs: &mut LeaderEpochs,
 ) -> io::Result<()> {
-    let log = env.disk().open(&segment_path(dir, base, FileKind::Log), Open::Existing)?;
     let mut scanner = BatchScanner::new(log.clone(), 0, log.len()?);
-    let mut found_end = base;
+    let mut found_end = segment.start;
     while let Step::Batch(batch) = scanner.header().await? {
-        let beyond =
-            batch.base_offset() >= end || next.is_some_and(|next| batch.last_offset() >= next);
-        if beyond || out_of_place(&batch, base, found_end).is_some() {
+        let is_beyond = batch.base_offset() >= end || batch.last_offset() >= segment.end;
+        if is_beyond || out_of_place(&batch, segment.start, found_end).is_some() {
             break;
         }
         learn_epoch(&batch, epochs, max);
@@ -258,105 +203,6 @@ pub async fn learn_epochs<E: Env>(
         scanner.skip(&batch);
     }
     Ok(())
-}
-
-/// Writes the indexes of a scanned segment. The files are overwritten first and truncated afterwards, so
-/// that this also works on a full disk if the old files were as large.
-pub fn write_index<E: Env>(
-    env: &E,
-    dir: &Path,
-    loaded: &mut LoadedSegment,
-) -> io::Result<[FileOf<E>; 2]> {
-    let pending = loaded.index.pending();
-    let write = |kind, at: u64, entries: &[u8]| {
-        let file = env.disk().open(&segment_path(dir, loaded.base, kind), Open::OrCreate)?;
-        file.write_at(at, &[io::IoSlice::new(entries)])?;
-        file.set_len(at + entries.len() as u64)?;
-        io::Result::Ok(file)
-    };
-    let offsets = write(FileKind::Index, pending.offsets_at, &pending.offsets)?;
-    let times = write(FileKind::TimeIndex, pending.times_at, &pending.times)?;
-    loaded.index.on_written();
-    Ok([offsets, times])
-}
-
-/// Whether `loaded` has a complete index that is in no file yet.
-pub fn is_index_new(loaded: &LoadedSegment) -> bool {
-    loaded.index.has_pending() && loaded.index.is_unwritten()
-}
-
-/// Writes the index files of a segment durably. Later starts trust them if both exist. After an
-/// interruption one of them is missing or unchanged, and both are rebuilt.
-pub async fn replace_index<E: Env>(
-    env: &E,
-    dir: &Path,
-    loaded: &mut LoadedSegment,
-) -> io::Result<()> {
-    assert!(is_index_new(loaded) || !loaded.index.has_pending(), "whole, or nothing to tell");
-    let pending = loaded.index.pending();
-    for (kind, entries) in
-        [(FileKind::TimeIndex, &pending.times), (FileKind::Index, &pending.offsets)]
-    {
-        let replaced =
-            write_atomically(env.disk(), &segment_path(dir, loaded.base, kind), entries).await;
-        replaced.map_err(WriteError::into_io)?;
-    }
-    loaded.index.on_written();
-    Ok(())
-}
-
-/// Truncates the index files of a segment to the entries of `index`. Returns the files that were longer.
-pub fn trim_index<E: Env>(
-    env: &E,
-    dir: &Path,
-    base: Offset,
-    index: &SegmentIndex,
-) -> io::Result<Vec<FileOf<E>>> {
-    let longer = open_longer_indexes(env, dir, base, index)?;
-    let trim = |(file, bytes): (FileOf<E>, u64)| file.set_len(bytes).map(|()| file);
-    longer.into_iter().map(trim).collect()
-}
-
-/// Opens the index files of a segment that are longer than the entries of `index`, with the bytes of those.
-pub fn open_longer_indexes<E: Env>(
-    env: &E,
-    dir: &Path,
-    base: Offset,
-    index: &SegmentIndex,
-) -> io::Result<Vec<(FileOf<E>, u64)>> {
-    let pending = index.pending();
-    let mut longer = Vec::new();
-    for (kind, at) in
-        [(FileKind::Index, pending.offsets_at), (FileKind::TimeIndex, pending.times_at)]
-    {
-        let path = segment_path(dir, base, kind);
-        match env.disk().len(&path) {
-            Ok(len) if len > at => {
-                longer.push((env.disk().open(&path, Open::Existing)?, at));
-            }
-            Ok(_) => {}
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(longer)
-}
-
-impl LoadedSegment {
-    pub fn empty(base: Offset) -> LoadedSegment {
-        LoadedSegment {
-            base,
-            size: 0,
-            file_bytes: 0,
-            end: base,
-            certain_end: base,
-            has_corrupt_batch: false,
-            first_timestamp_ms: None,
-            index: SegmentIndex::default(),
-            invalid: None,
-            scanned_bytes: 0,
-        }
-    }
 }
 
 impl Entry {
@@ -476,63 +322,5 @@ async fn first_timestamp<F: File>(log: &F, file_bytes: u64) -> io::Result<Option
     match BatchScanner::new(log.clone(), 0, file_bytes).header().await? {
         Step::Batch(batch) => Ok(Some(batch.max_timestamp_ms())),
         _ => Ok(None),
-    }
-}
-
-fn out_of_place(batch: &BatchHeader, base: Offset, end: Offset) -> Option<String> {
-    let (first, last) = (batch.base_offset(), batch.last_offset());
-    if first < end || first < base {
-        return Some(format!("a batch at offset {first} after offset {end}"));
-    }
-    let far = last.0 - base.0 > i64::from(i32::MAX);
-    far.then(|| format!("a batch up to offset {last} in segment {base}"))
-}
-
-/// A gap after the recovery point means that batches were lost.
-fn gap(batch: &BatchHeader, expected: Option<Offset>, trust: ScanPolicy) -> Option<String> {
-    let expected = expected?;
-    let first = batch.base_offset();
-    let lost = first > expected && first >= trust.recovery_point && !trust.gaps;
-    lost.then(|| format!("a batch at offset {first}, {expected} expected"))
-}
-
-/// No checksum covers a base offset. So a gap that one flipped bit explains must be confirmed, by a
-/// checkpoint or by what follows the batch.
-async fn flipped_base_offset<F: File>(
-    scanner: &mut BatchScanner<F>,
-    batch: &BatchHeader,
-    expected: Offset,
-    trust: ScanPolicy,
-) -> io::Result<Option<String>> {
-    let first = batch.base_offset();
-    let is_doubtful = !trust.trusts_base_offsets
-        && (first.0 ^ expected.0).count_ones() == 1
-        && first > expected.max(trust.log_start)
-        && batch.next_offset() > trust.recovery_point;
-
-    // Where gaps are normal, only the known end of the log contradicts one.
-    let fits_known_end =
-        trust.clean_shutdown && expected.plus(batch.offset_count().into()) == trust.recovery_point;
-    if !is_doubtful || (trust.gaps && !fits_known_end) {
-        return Ok(None);
-    }
-
-    let is_confirmed = following_offset(scanner, batch, trust).await? >= Some(batch.next_offset());
-    Ok((!is_confirmed).then(|| format!("a batch at offset {first}, {expected} expected")))
-}
-
-/// Removed records may appear again after a truncation that was not synced. They have an older leader
-/// epoch.
-fn older_leader(batch: &BatchHeader, epochs: &LeaderEpochs, trust: ScanPolicy) -> Option<String> {
-    let epoch = batch.leader_epoch();
-    let latest = epochs.latest().filter(|latest| epoch < *latest)?;
-    let past = batch.base_offset() >= trust.recovery_point;
-    past.then(|| format!("a batch of leader epoch {} after epoch {}", epoch.0, latest.0))
-}
-
-fn learn_epoch(batch: &BatchHeader, epochs: &mut LeaderEpochs, max: LeaderEpoch) {
-    let epoch = batch.leader_epoch();
-    if (0..=max.0).contains(&epoch.0) && epochs.latest().is_none_or(|latest| latest < epoch) {
-        epochs.assign(epoch, batch.base_offset());
     }
 }

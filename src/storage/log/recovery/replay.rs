@@ -1,5 +1,5 @@
 //! Restores producers and transactions up to an offset, from the newest valid snapshot and the batches
-//! after it.
+//! after it. Only `producers_at` changes a file.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -7,9 +7,10 @@ use std::ops::Range;
 
 use ottla_base::warn;
 
+use super::step::FileName;
 use crate::env::disk::{Disk, File, Open};
 use crate::env::{Env, FileOf};
-use crate::log::atomic_write::write_unsynced;
+use crate::log::deleted_files::remove_if_exists;
 use crate::log::index;
 use crate::log::producer_snapshot;
 use crate::log::producer_state::ProducerStates;
@@ -30,8 +31,6 @@ pub struct ReplayRange {
     /// Set after a crash. The transaction index is trusted only below this offset, and rebuilt after
     /// it. The snapshot of each roll that the replay passes is written again.
     pub rewrite_from: Option<Offset>,
-    /// See `CheckpointState`.
-    pub synced_by_owner: bool,
     pub now_ms: i64,
     pub expiration_ms: i64,
 }
@@ -40,87 +39,73 @@ pub struct RestoredProducers {
     pub producers: ProducerStates,
     /// The snapshots that remain: the newest valid one, older ones, and the rebuilt ones.
     pub snapshots: Vec<Offset>,
+    /// The snapshots after the newest valid one.
+    pub invalid_snapshots: Vec<Offset>,
     /// The transactions that were aborted from `rewrite_from` on.
     pub aborted: Vec<AbortedTxn>,
     /// Bytes of batches after the snapshot.
     pub replayed_bytes: u64,
 }
 
-/// The producers as they were at `end`. `snapshots` are in ascending order.
+/// Reads the batches after a snapshot, one segment at a time.
+pub(super) struct Replay<'a, E: Env> {
+    view: &'a LogView<E>,
+    span: &'a ReplayRange,
+    /// The offset of the next batch to read.
+    from: Offset,
+    /// The producers of the batches after the snapshot.
+    writers: BTreeSet<ProducerId>,
+    pub restored: RestoredProducers,
+}
+
+/// The producers as they were at `end`, for a log in use. `snapshots` are in ascending order. An
+/// invalid one is removed, because the log forgets it, and no truncation would remove it any more.
 pub async fn producers_at<E: Env>(
+    view: &LogView<E>,
+    snapshots: &[Offset],
+    end: Offset,
+) -> Result<RestoredProducers, ReadError> {
+    let restored = read_producers(view, snapshots, end).await?;
+    for &offset in &restored.invalid_snapshots {
+        remove_if_exists(&view.env, &segment_path(&view.dir, offset, FileKind::Snapshot))?;
+    }
+    Ok(restored)
+}
+
+/// As `producers_at`, but all files stay.
+pub(super) async fn read_producers<E: Env>(
     view: &LogView<E>,
     snapshots: &[Offset],
     end: Offset,
 ) -> Result<RestoredProducers, ReadError> {
     let usable = &snapshots[..snapshots.partition_point(|offset| *offset <= end)];
     // With this time no producer expires.
-    let span = ReplayRange {
-        end,
-        rewrite_from: None,
-        synced_by_owner: false,
-        now_ms: 0,
-        expiration_ms: i64::MAX,
-    };
-    restore_producers(view, usable, &span).await
+    let span = ReplayRange { end, rewrite_from: None, now_ms: 0, expiration_ms: i64::MAX };
+
+    let mut replay = Replay::begin(view, usable, &span).await?;
+    while replay.next_roll().await?.is_some() {}
+    Ok(replay.finish())
 }
 
-/// Restores the producers. `snapshots` are in ascending order, and not after the end of the range.
-pub async fn restore_producers<E: Env>(
-    view: &LogView<E>,
-    snapshots: &[Offset],
-    span: &ReplayRange,
-) -> Result<RestoredProducers, ReadError> {
-    let (mut producers, snapshots) = newest_snapshot(view, snapshots).await?;
-    let first = view.segment(0).base;
-    let newest = snapshots.last().copied().unwrap_or(Offset(0));
-    if newest < first {
-        // Batches between the snapshot and the first segment are missing. With the old state, their
-        // producers would seem to leave a gap. So this starts without producers, and accepts any sequence.
-        producers = ProducerStates::default();
-    }
-    // Deleted records are replayed, too, if they still exist.
-    let mut from = newest.max(first);
-    let mut replay = Replay {
-        view,
-        span,
-        writers: BTreeSet::new(),
-        restored: RestoredProducers {
-            producers,
-            snapshots,
-            aborted: Vec::new(),
-            replayed_bytes: 0,
-        },
-    };
-
-    while from < span.end {
-        let part = view.segment_for(from);
-        replay.segment(&part, from..span.end).await?;
-        if part.is_active {
-            break;
-        }
-        from = part.end;
-        if span.rewrite_from.is_some() {
-            replay.write_snapshot(from).await?;
-        }
-    }
-    // Not before the replay: a later marker would bring a producer back without its sequence.
-    let Replay { mut restored, writers, .. } = replay;
-    restored.producers.remove_expired(span.now_ms, span.expiration_ms, |id| !writers.contains(&id));
-    Ok(restored)
-}
-
-/// Reads the newest valid snapshot, and removes invalid ones.
+/// Reads the newest valid one of `snapshots`.
 async fn newest_snapshot<E: Env>(
     view: &LogView<E>,
     snapshots: &[Offset],
-) -> io::Result<(ProducerStates, Vec<Offset>)> {
-    let mut snapshots = snapshots.to_vec();
-    while let Some(&offset) = snapshots.last() {
+) -> io::Result<RestoredProducers> {
+    let mut restored = RestoredProducers {
+        producers: ProducerStates::default(),
+        snapshots: snapshots.to_vec(),
+        invalid_snapshots: Vec::new(),
+        aborted: Vec::new(),
+        replayed_bytes: 0,
+    };
+
+    while let Some(&offset) = restored.snapshots.last() {
         let path = segment_path(&view.dir, offset, FileKind::Snapshot);
         let file = match view.env.disk().open(&path, Open::Existing) {
             // A checkpoint may remove an old one while a truncation is prepared.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                snapshots.pop();
+                restored.snapshots.pop();
                 continue;
             }
             opened => opened?,
@@ -130,13 +115,14 @@ async fn newest_snapshot<E: Env>(
             match index::read(&file, 0, len as u32).await {
                 Ok(bytes) => {
                     if let Ok(producers) = producer_snapshot::decode(&bytes) {
-                        return Ok((producers, snapshots));
+                        return Ok(RestoredProducers { producers, ..restored });
                     }
                 }
                 Err(error) => {
                     // No batch can replace the snapshot of the first segment.
                     if is_out_of_resources(&error) || offset == view.segment(0).base {
-                        return Err(super::in_file(&path)(error));
+                        let file = FileName::live(offset, FileKind::Snapshot);
+                        return Err(super::in_file(Some(file), error));
                     }
                     warn!(path = %path.display(), %error, "unreadable producer snapshot");
                 }
@@ -147,21 +133,52 @@ async fn newest_snapshot<E: Env>(
         if offset == view.segment(0).base && offset > Offset(0) {
             warn!(path = %path.display(), "corrupt producer snapshot at the start of a log");
         }
-        view.env.disk().remove(&path)?;
-        snapshots.pop();
+        restored.invalid_snapshots.extend(restored.snapshots.pop());
     }
-    Ok((ProducerStates::default(), snapshots))
+    Ok(restored)
 }
 
-struct Replay<'a, E: Env> {
-    view: &'a LogView<E>,
-    span: &'a ReplayRange,
-    /// The producers of the batches after the snapshot.
-    writers: BTreeSet<ProducerId>,
-    restored: RestoredProducers,
-}
+impl<'a, E: Env> Replay<'a, E> {
+    /// `snapshots` are in ascending order, and not after the end of the range.
+    pub async fn begin(
+        view: &'a LogView<E>,
+        snapshots: &[Offset],
+        span: &'a ReplayRange,
+    ) -> io::Result<Replay<'a, E>> {
+        let mut restored = newest_snapshot(view, snapshots).await?;
+        let first = view.segment(0).base;
+        let newest = restored.snapshots.last().copied().unwrap_or(Offset(0));
+        if newest < first {
+            // Batches between the snapshot and the first segment are missing. With the old state, their
+            // producers would seem to leave a gap. So this starts without producers, and accepts any sequence.
+            restored.producers = ProducerStates::default();
+        }
 
-impl<E: Env> Replay<'_, E> {
+        // Deleted records are replayed, too, if they still exist.
+        Ok(Replay { view, span, from: newest.max(first), writers: BTreeSet::new(), restored })
+    }
+
+    /// Reads on to the end of a closed segment, and returns the base of the next one. `None` once
+    /// the range is read.
+    pub async fn next_roll(&mut self) -> Result<Option<Offset>, ReadError> {
+        if self.from >= self.span.end {
+            return Ok(None);
+        }
+
+        let part = self.view.segment_for(self.from);
+        self.segment(&part, self.from..self.span.end).await?;
+        self.from = part.end;
+        Ok((!part.is_active).then_some(part.end))
+    }
+
+    pub fn finish(self) -> RestoredProducers {
+        // Not before the replay: a later marker would bring a producer back without its sequence.
+        let Replay { mut restored, writers, span, .. } = self;
+        let is_idle = |id: ProducerId| !writers.contains(&id);
+        restored.producers.remove_expired(span.now_ms, span.expiration_ms, is_idle);
+        restored
+    }
+
     async fn segment(&mut self, part: &SegmentView, range: Range<Offset>) -> Result<(), ReadError> {
         let (file, size) = self.view.open_log(part)?;
         let Some((start, _)) = self.view.position(part, &file, size, range.start).await? else {
@@ -196,25 +213,6 @@ impl<E: Env> Replay<'_, E> {
             }
             scanner.skip(&batch);
         }
-    }
-
-    /// Replaces the snapshot of the roll at `base`. Retention and compaction will take batches from
-    /// the segments before it, and a later replay of those would miss sequences and markers.
-    async fn write_snapshot(&mut self, base: Offset) -> io::Result<()> {
-        let path = segment_path(&self.view.dir, base, FileKind::Snapshot);
-        let snapshot = producer_snapshot::encode(&self.restored.producers);
-        let file = match write_unsynced(self.view.env.disk(), &path, &snapshot) {
-            // A log must open on a full disk, too.
-            Err(error) if is_out_of_resources(&error) => return Ok(()),
-            written => written?,
-        };
-
-        // The checkpoint that raises the recovery point syncs the name.
-        if !self.span.synced_by_owner {
-            file.sync().await?;
-        }
-        self.restored.snapshots.push(base);
-        Ok(())
     }
 
     /// Whether a batch that looks like data may decide which records are visible. Any other only
