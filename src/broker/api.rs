@@ -211,7 +211,7 @@ impl FileSlice {
         ) && let Some((id, offset)) = self.origin
             && let Some(partition) = broker.storage().partitions.get(id)
         {
-            partition.report_corruption(offset);
+            partition.on_send_failed(offset, error);
         }
     }
 }

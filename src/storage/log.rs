@@ -22,6 +22,7 @@ use crate::log::checkpoint::{
     CompletedCheckpoint, LEADER_EPOCH_FILE, LogCheckpoint, PendingCheckpoint,
 };
 use crate::log::checksums::SMALL_SEGMENT_BYTES_MAX;
+use crate::log::deleted_files::remove_if_exists;
 use crate::log::deletion::{Measurement, Measurements, SegmentDeletion, SegmentMeasurement};
 use crate::log::epochs::{EpochEndOffset, LeaderEpochs, StaleLeaderEpoch};
 use crate::log::flush_batch::FlushBatch;
@@ -30,7 +31,6 @@ use crate::log::offsets::LogOffsets;
 use crate::log::pending_flush::PendingFlush;
 use crate::log::producer_state::ProducerStates;
 use crate::log::read::{OffsetOutOfRange, ReadError, ReadPlan, ReadRequest};
-use crate::log::deleted_files::remove_if_exists;
 use crate::log::recovery::replay::RestoredProducers;
 use crate::log::segments::Segments;
 use crate::log::small_appends::{SmallFlush, Unflushed};
@@ -54,6 +54,7 @@ pub mod derive;
 pub mod epochs;
 pub mod flush_batch;
 mod forgotten_producers;
+mod handles;
 pub mod index;
 pub mod index_check;
 mod largest_timestamp;
@@ -314,6 +315,7 @@ impl<E: Env> Log<E> {
     pub fn abandon(&mut self) {
         self.pending_flush.abandon(self.segments.active().log_if_open());
         self.segments.release();
+        self.segments.end_views();
         self.pending_checkpoint.abandon();
     }
 }

@@ -185,7 +185,7 @@ bounds! {
         /// The pause after a removal of files that failed.
         RemovalRetry = 10 * SECOND, from 50;
         /// The shortest delay before the files that a compaction replaced are removed, even if
-        /// `file.delete.delay.ms` is lower. Reads that have begun may still open them.
+        /// `file.delete.delay.ms` is lower. Reads that began in an earlier segment may still come to them.
         CleanedFilesDelay = 5 * SECOND, from 100;
         /// A follower keeps all its pages for this long after a consumer has read it.
         ExpectedReader = 60 * SECOND, from 1;
@@ -302,7 +302,7 @@ pub enum Work {
     CoordinatorLoad,
     GroupAssignment,
     ShareRead,
-    /// Of an offset or a time, in the indexes of a compacted log.
+    /// Of a segment that was deleted or replaced since the view was taken.
     Lookup,
 }
 

@@ -154,7 +154,7 @@ impl ToCode for FetchError {
             FetchError::Leadership(error) => error.to_code(),
             FetchError::OutOfRange(_) => ErrorCode::OffsetOutOfRange,
             FetchError::Unavailable(error) => error.to_code(),
-            FetchError::Damaged | FetchError::Tiered(_) | FetchError::Offloaded => {
+            FetchError::Damaged | FetchError::Tiered(_) | FetchError::Overtaken => {
                 ErrorCode::KafkaStorageError
             }
             FetchError::MovedToTier(_) => ErrorCode::OffsetMovedToTieredStorage,

@@ -55,7 +55,7 @@ pub enum CleanError {
     #[error("the cleaning was interrupted")]
     Interrupted,
     #[error(transparent)]
-    Read(#[from] ReadError),
+    Read(ReadError),
     #[error(transparent)]
     Unreadable(#[from] UnreadableBatch),
     #[error("the keys of the batch at offset {at} do not fit in log.cleaner.dedupe.buffer.size")]
@@ -64,6 +64,12 @@ pub enum CleanError {
     SegmentTooLarge { base: Offset },
     #[error(transparent)]
     Write(#[from] WriteError),
+}
+
+impl From<ReadError> for CleanError {
+    fn from(error: ReadError) -> CleanError {
+        if error.is_overtaken() { CleanError::Interrupted } else { CleanError::Read(error) }
+    }
 }
 
 impl From<std::io::Error> for CleanError {
@@ -161,8 +167,9 @@ impl<E: Env> Log<E> {
         assert!(self.cleaned_end.is_some(), "the checkpoint speaks of gaps before there are any");
         assert!(range.end <= self.segments.active().base(), "only closed segments are cleaned");
 
+        // A cleaning may take hours, so its view holds none of the segments that it replaces.
         LogCleaning {
-            view: self.segments.view(self.end(), [range.first_dirty; 2]),
+            view: self.segments.view(self.end(), [self.end(); 2]),
             config: self.config.clone(),
             range,
             producers: self.last_batches_of_producers(),

@@ -8,13 +8,14 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::disk::{Disk, File, Open};
+use crate::env::{Env, FileOf};
 use crate::log::Log;
+use crate::log::deleted_files::{self, remove_if_exists};
+use crate::log::handles::{self, Hold};
 use crate::log::largest_timestamp::TimeCheck;
 use crate::log::read::{LogView, ReadError};
-use crate::log::deleted_files::{self, remove_if_exists};
 use crate::log::segment::{
     FILE_KINDS, FileKind, LargestTimestamp, Measured, deleted_segment_path, segment_path,
 };
@@ -49,6 +50,8 @@ pub struct SegmentDeletion<E: Env> {
     dir: Arc<Path>,
     /// Oldest first.
     bases: Vec<Offset>,
+    /// One for each of `bases`.
+    holds: Vec<Hold<FileOf<E>>>,
     /// The base of the segment after them.
     next: Offset,
 }
@@ -71,12 +74,16 @@ impl<E: Env> SegmentDeletion<E> {
     /// Begins the deletion of the first `count` segments.
     pub(super) fn new(segments: &Segments<E>, count: usize) -> SegmentDeletion<E> {
         assert!(count <= segments.closed_count(), "the active segment is never deleted");
-        let mut bases = segments.bases();
+        let mut all = segments.bases();
+        let bases = Vec::from_iter(all.by_ref().take(count));
+        let hold = |base: &Offset| segments.hold(*base).expect("the log has the segment");
+
         SegmentDeletion {
             env: segments.env().clone(),
             dir: segments.dir().into(),
-            bases: bases.by_ref().take(count).collect(),
-            next: bases.next().expect("the active segment follows the closed ones"),
+            holds: bases.iter().map(hold).collect(),
+            bases,
+            next: all.next().expect("the active segment follows the closed ones"),
         }
     }
 }
@@ -96,12 +103,17 @@ impl<E: Env> SegmentMeasurement<E> {
     pub async fn execute(self) -> io::Result<Measurements> {
         let mut found = Vec::with_capacity(self.bases.len());
         for &base in &self.bases {
-            let mut measurement = self.measure(base).await?;
-            if measurement.damage.is_some() {
+            let mut measured = self.measure(base).await;
+            if measured.as_ref().is_ok_and(|measurement| measurement.damage.is_some()) {
                 // One bad read may not be the fault of the disk.
-                measurement = self.measure(base).await?;
+                measured = self.measure(base).await;
             }
-            found.push(measurement);
+
+            match measured {
+                // The log no longer has the segment, so nobody needs its size.
+                Err(error) if handles::is_overtaken(&error) => {}
+                measured => found.push(measured?),
+            }
         }
         Ok(Measurements(found))
     }
@@ -123,7 +135,11 @@ impl<E: Env> SegmentMeasurement<E> {
         let largest_timestamp_ms = match largest {
             Ok(LargestTimestamp { ms: ms @ 0.., .. }) => ms,
             Ok(_) => self.written_ms(base)?,
-            Err(ReadError::Io(error)) if is_out_of_resources(&error) => return Err(error),
+            Err(ReadError::Io(error))
+                if is_out_of_resources(&error) || handles::is_overtaken(&error) =>
+            {
+                return Err(error);
+            }
             // Followers delete what their leader does, so the unreadable records must not pass for
             // older than they are. They were written before the next segment.
             Err(_) => {
@@ -161,7 +177,7 @@ impl<E: Env> SegmentDeletion<E> {
         self.next
     }
 
-    /// Renames the files, so that a later start ignores them. Reads still find them, see `LogView::open`. After
+    /// Renames the files, so that a later start ignores them. Reads go on with their handles. After
     /// `DiskFull` it can be tried again.
     pub async fn rename_files(&self) -> Result<(), WriteError> {
         // A power loss may end the deletion at any segment, which then is the first one.
@@ -179,7 +195,9 @@ impl<E: Env> SegmentDeletion<E> {
         // but not this name, there would be no segment, and offsets would start again from 0.
         let disk = self.env.disk();
         disk.sync_dir(&self.dir).await.map_err(WriteError::of_sync)?;
-        for &base in &self.bases {
+        for (&base, hold) in self.bases.iter().zip(&self.holds) {
+            handles::retire(&self.env, &self.dir, base, hold);
+
             // Records without their transaction index would all look committed. A start removes indexes without
             // records.
             self.rename(base, FileKind::Log)?;
@@ -201,6 +219,7 @@ impl<E: Env> SegmentDeletion<E> {
 
     /// Removes the files, `file.delete.delay.ms` after they were renamed.
     pub async fn remove_files(self) {
+        drop(self.holds);
         deleted_files::remove(&self.env, deleted_files::paths(&self.dir, &self.bases)).await;
     }
 }

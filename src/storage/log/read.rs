@@ -8,21 +8,20 @@
 //! `IndexFault`, so that the owner of the log can have the index rebuilt.
 
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use crate::env::disk::{Disk, File, Open};
+use crate::env::disk::File;
 use crate::env::{Env, FileOf};
 use crate::log::active_segment::ActiveSegment;
+use crate::log::handles::{self, HandleTable, Hold};
 use crate::log::index::{self, OffsetEntry, UNINDEXED_BYTES_MAX};
 use crate::log::index_check::IndexFault;
 use crate::log::scan::{BatchScanner, Step};
-use crate::log::segment::{
-    ClosedSegment, FileKind, LargestTimestamp, deleted_segment_path, segment_path,
-    swap_segment_path,
-};
+use crate::log::segment::{ClosedSegment, FileKind, LargestTimestamp};
 use crate::log::segments::Segments;
 use crate::log::txn_blocks::TxnBlocks;
 use crate::log::txn_index::{self, AbortedTxn, TxnChecksum};
@@ -65,6 +64,8 @@ pub(crate) struct FoundSlice<E: Env> {
     pub slice: FileSlice<E>,
     /// The offset behind the first batch, if that is a filler of a mirror, and the reader may go on there.
     pub after_filler: Option<Offset>,
+    /// The offsets of the segment that has the slice. `None` if no batch was found.
+    pub segment: Option<Range<Offset>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -77,7 +78,7 @@ pub struct OffsetOutOfRange {
 
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The segment was deleted meanwhile, or its file is missing.
+    /// The file of the segment is missing.
     #[error("the segment was deleted")]
     SegmentMissing,
     #[error("{:020}.log has no batch where one must be, at byte {at}", base.0)]
@@ -87,6 +88,14 @@ pub enum ReadError {
     TxnIndex { base: Offset },
     #[error("cannot read: {0}")]
     Io(io::Error),
+}
+
+impl ReadError {
+    /// Whether a segment has left the log long before the read came to it. A new read finds what
+    /// has taken its place.
+    pub(crate) fn is_overtaken(&self) -> bool {
+        matches!(self, ReadError::Io(error) if handles::is_overtaken(error))
+    }
 }
 
 impl From<io::Error> for ReadError {
@@ -116,12 +125,15 @@ pub struct IndexLookup<E: Env> {
 }
 
 /// The segments of a log at one moment. Reads use this view without the lock, while new records are
-/// appended.
+/// appended, and while segments are deleted or replaced; see `handles`.
 pub(super) struct LogView<E: Env> {
     pub env: E,
     pub dir: Arc<Path>,
     pub closed: Arc<Vec<ClosedSegment>>,
     pub active: ActiveSegmentView<FileOf<E>>,
+    pub handles: HandleTable<FileOf<E>>,
+    /// The segment in which the reader begins.
+    pub _first: Option<Hold<FileOf<E>>>,
     pub unwritten: Arc<UnwrittenIndexes>,
     pub txn_blocks: Arc<TxnBlocks>,
     pub end: Offset,
@@ -269,7 +281,7 @@ impl<E: Env> ReadPlan<E> {
 }
 
 impl<E: Env> IndexLookup<E> {
-    /// Finds the slice with the index. `SegmentMissing` if the segment was deleted meanwhile.
+    /// Finds the slice with the index.
     pub async fn resolve(&self) -> Result<FileSlice<E>, ReadError> {
         Ok(self.search().await?.slice)
     }
@@ -289,7 +301,7 @@ impl<E: Env> IndexLookup<E> {
             // After compaction a segment may end before the next one begins.
             from = part.end;
         }
-        Ok(FoundSlice { slice: FileSlice::empty(), after_filler: None })
+        Ok(FoundSlice { slice: FileSlice::empty(), after_filler: None, segment: None })
     }
 
     /// To be asked after `search`.
@@ -341,7 +353,7 @@ impl<E: Env> IndexLookup<E> {
         let (file, available) = ((len > 0).then_some(log), narrow(limit_at - at));
         let has_more = !part.is_active && self.request.limit > part.end;
         let slice = FileSlice { file, at, len, available, aborted_txns: Vec::new(), has_more };
-        Ok(Some(FoundSlice { slice, after_filler }))
+        Ok(Some(FoundSlice { slice, after_filler, segment: Some(part.base..part.end) }))
     }
 
     /// The aborted transactions that overlap the slice. Some may begin between its end and the next
@@ -421,16 +433,9 @@ impl<E: Env> LogView<E> {
         }
     }
 
-    /// Opens a file of a segment. Retention may have renamed it already, or a cleaned file may be replacing
-    /// it, so these names are tried, too.
-    pub fn open(&self, base: Offset, kind: FileKind) -> io::Result<FileOf<E>> {
-        for path in [segment_path, deleted_segment_path, swap_segment_path] {
-            match self.env.disk().open(&path(&self.dir, base, kind), Open::Existing) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                opened => return opened,
-            }
-        }
-        self.env.disk().open(&segment_path(&self.dir, base, kind), Open::Existing)
+    /// Opens a file that the segment had when the view was taken.
+    fn open(&self, base: Offset, kind: FileKind) -> io::Result<FileOf<E>> {
+        self.handles.open(&self.env, &self.dir, base, kind)
     }
 
     /// The file of records, and how many of its bytes are valid.
@@ -644,7 +649,10 @@ impl<E: Env> LogView<E> {
 }
 
 /// For the read of a file that the batches can replace. A lack of file descriptors stays an error,
-/// because it says nothing about the file.
+/// and so does the end of the segment's life, because they say nothing about the file.
 pub(super) fn ignore_unreadable<T>(read: io::Result<Option<T>>) -> io::Result<Option<T>> {
-    read.or_else(|error| if is_out_of_resources(&error) { Err(error) } else { Ok(None) })
+    match read {
+        Err(error) if !is_out_of_resources(&error) && !handles::is_overtaken(&error) => Ok(None),
+        read => read,
+    }
 }

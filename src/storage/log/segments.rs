@@ -14,6 +14,7 @@ use crate::log::atomic_write::write_unsynced;
 use crate::log::checksums::{self, LogChecksums, SMALL_SEGMENT_BYTES_MAX};
 use crate::log::deleted_files;
 use crate::log::epochs::LeaderEpochs;
+use crate::log::handles::{HandleTable, Hold};
 use crate::log::packed::{Packer, Unpacker};
 use crate::log::read::{ActiveSegmentView, LogView, SegmentView};
 use crate::log::recovery::facts::LoadedSegment;
@@ -42,6 +43,7 @@ pub struct Segments<E: Env> {
     /// Oldest first; shared with the views.
     closed: Arc<Vec<ClosedSegment>>,
     active: ActiveSegment<FileOf<E>>,
+    handles: HandleTable<FileOf<E>>,
     unwritten_indexes: Arc<UnwrittenIndexes>,
     txn_blocks: Arc<TxnBlocks>,
 }
@@ -56,7 +58,9 @@ impl<E: Env> Segments<E> {
     ) -> Segments<E> {
         let (env, dir, closed) = (env.clone(), dir.into(), Arc::new(closed));
         let txn_blocks = Arc::default();
-        let segments = Segments { env, dir, closed, active, unwritten_indexes, txn_blocks };
+        let handles = HandleTable::new(closed.iter().map(|each| each.base).chain([active.base()]));
+        let segments =
+            Segments { env, dir, closed, active, handles, unwritten_indexes, txn_blocks };
         segments.check();
         segments
     }
@@ -64,7 +68,13 @@ impl<E: Env> Segments<E> {
     /// See `Log::pack`. A log with unwritten indexes waits for a checkpoint, so it is not idle.
     #[must_use]
     pub fn pack(&self, parent: &Path, to: &mut Packer<'_>) -> Option<()> {
-        let Segments { env: _, dir, closed, active, unwritten_indexes, txn_blocks } = self;
+        let Segments { env: _, dir, closed, active, handles, unwritten_indexes, txn_blocks } = self;
+
+        // The unpacked log would not know the view, and could not retire a segment for it.
+        if handles.is_shared() {
+            return None;
+        }
+
         let name = dir.strip_prefix(parent).ok().filter(|_| unwritten_indexes.is_empty())?;
         to.put(&(name, active, &**closed, &**txn_blocks))
     }
@@ -89,6 +99,19 @@ impl<E: Env> Segments<E> {
 
     pub fn on_renamed(&mut self, dir: &Path) {
         self.dir = dir.into();
+        self.end_views();
+    }
+
+    /// To be called when the directory loses its name. Another log may take that, and the views so
+    /// far must not read its files.
+    pub fn end_views(&mut self) {
+        self.handles.remove(..);
+        self.handles = HandleTable::new(self.bases());
+    }
+
+    /// See `handles::retire`.
+    pub fn hold(&self, base: Offset) -> Option<Hold<FileOf<E>>> {
+        self.handles.hold(base)
     }
 
     pub fn active(&self) -> &ActiveSegment<FileOf<E>> {
@@ -145,13 +168,15 @@ impl<E: Env> Segments<E> {
     }
 
     /// A view of the current segments, which can be read without the log. `requested` are the offsets that
-    /// will be searched.
+    /// will be searched. The segment of the first one stays readable for as long as the view lives.
     pub fn view(&self, log_end: Offset, requested: [Offset; 2]) -> LogView<E> {
         LogView {
             env: self.env.clone(),
             dir: self.dir.clone(),
             closed: self.closed.clone(),
             active: ActiveSegmentView::new(&self.active, requested),
+            handles: self.handles.clone(),
+            _first: self.handles.hold(self.range_of(requested[0], log_end).0),
             unwritten: self.unwritten_indexes.clone(),
             txn_blocks: self.txn_blocks.clone(),
             end: log_end,
@@ -360,6 +385,7 @@ impl<E: Env> Segments<E> {
         next.cut_file(self.env.disk(), &self.dir)?;
         let old = std::mem::replace(&mut self.active, next);
         Arc::make_mut(&mut self.closed).push(old.closed(now_ms));
+        self.handles.add(base);
         self.check();
         Ok(old)
     }
@@ -406,6 +432,7 @@ impl<E: Env> Segments<E> {
     /// To be called when the segments before `base` were deleted.
     pub fn delete_before(&mut self, base: Offset) {
         Arc::make_mut(&mut self.closed).retain(|closed| closed.base >= base);
+        self.handles.remove(..base);
         self.txn_blocks.retain(|at| at >= base);
         if self.has_unwritten_indexes() {
             Arc::make_mut(&mut self.unwritten_indexes).retain(|at, _| *at >= base);
@@ -424,6 +451,9 @@ impl<E: Env> Segments<E> {
     pub fn replace(&mut self, old: &[Offset], by: ClosedSegment) {
         assert!(self.has_closed(old), "only what is there is replaced");
         assert_eq!(by.base, old[0], "a swap moves the start of no segment");
+        self.handles.remove(old[0]..=old[old.len() - 1]);
+        self.handles.add(by.base);
+
         let closed = Arc::make_mut(&mut self.closed);
         let from = closed.partition_point(|closed| closed.base < by.base);
         closed.splice(from..from + old.len(), [by]);
@@ -437,6 +467,7 @@ impl<E: Env> Segments<E> {
         if let Err(at) = self.closed.binary_search_by_key(&base, |closed| closed.base) {
             assert!(at > 0, "only a segment of the log is split");
             Arc::make_mut(&mut self.closed).insert(at, ClosedSegment::found(base));
+            self.handles.add(base);
             self.check();
         }
     }
@@ -500,6 +531,7 @@ impl<E: Env> Segments<E> {
         self.remove_while(|_| true)?;
         drop(reserved);
         self.active = ActiveSegment::new(base, now_ms);
+        self.handles.add(base);
         self.active.create(self.env.disk(), &self.dir)?;
         self.unwritten_indexes = Arc::default();
         Ok(())
@@ -523,7 +555,9 @@ impl<E: Env> Segments<E> {
 
     /// Takes the files of a segment out of the log. The caller holds the lock of the partition, and
     /// an unlink takes up to a second for each GB. So a large file is only renamed here.
-    fn discard(&self, base: Offset) -> io::Result<()> {
+    fn discard(&mut self, base: Offset) -> io::Result<()> {
+        self.handles.remove(base..=base);
+
         let Segments { env, dir, .. } = self;
         let records = segment_path(dir, base, FileKind::Log);
         let unlinked_max = env.bound(Bound::UnlinkedBytes) as u64;

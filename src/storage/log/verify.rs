@@ -99,7 +99,7 @@ pub(crate) struct SegmentVerifier<E: Env> {
 }
 
 impl<E: Env> Log<E> {
-    /// A verifier at the start of the segment with `offset`. No replacement may be under way.
+    /// A verifier at the start of the segment with `offset`.
     pub(crate) fn verifier(&self, offset: Offset) -> io::Result<SegmentVerifier<E>> {
         let view = self.segments.view(self.end(), [offset; 2]);
         let segment = view.segment_for(offset);

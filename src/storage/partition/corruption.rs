@@ -34,9 +34,6 @@ pub(super) struct ReportedSegments {
     /// the connection for all its partitions, and no reader would notice a wrong offset.
     withheld: BTreeMap<Offset, Vec<Hole>>,
     blocked_truncation: Option<Box<BlockedTruncation>>,
-    /// The segments below are being replaced by a peer's. A read could pair new records with an old
-    /// transaction index.
-    pub swapping_end: Offset,
 }
 
 /// A truncation that has to read a damaged segment.
@@ -113,9 +110,6 @@ impl State {
         if self.reported.is_empty() {
             return Ok(None);
         }
-        if from < self.reported.swapping_end {
-            return Err(FetchError::Damaged);
-        }
 
         let holes = self.reported.withheld.get(&self.log.segment_of(from).0);
         match holes.into_iter().flatten().find(|hole| hole.offsets.end > from) {
@@ -145,6 +139,25 @@ impl Partition {
     /// Has the segment with `offset` verified, and repaired if it is damaged.
     pub fn report_corruption(&self, offset: Offset) {
         self.queue_survey(&mut self.lock(), offset);
+    }
+
+    /// To be called when a read that began at `version` has met a hole. A truncation since then
+    /// has changed the bytes under it, and a replacement has taken them out of the log.
+    fn report_hole(&self, offset: Offset, version: LayoutVersion) {
+        let mut state = self.lock();
+        if state.layout_version() == version {
+            self.queue_survey(&mut state, offset);
+        }
+    }
+
+    /// To be called when the records from `offset` on could not be sent.
+    pub fn on_send_failed(&self, offset: Offset, error: &io::Error) {
+        // Only a replica that does not lead is truncated, which ends the file under the send.
+        let may_be_truncated =
+            error.kind() == io::ErrorKind::UnexpectedEof && !self.is_serving_leader();
+        if !may_be_truncated {
+            self.report_corruption(offset);
+        }
     }
 
     pub(super) fn queue_survey(&self, state: &mut State, offset: Offset) {
@@ -192,7 +205,7 @@ impl Partition {
     /// Reads the segment at `base`. Its report ends if it has no holes, or if it is gone (`None`).
     pub async fn survey(self: &Arc<Self>, base: Offset) -> io::Result<Option<Survey>> {
         loop {
-            let opened = self.open_verifier(base).await?;
+            let opened = self.open_verifier(base)?;
             let Some((mut verifier, version)) =
                 opened.filter(|(verifier, _)| verifier.expected.segment.start == base)
             else {
@@ -259,7 +272,7 @@ impl Partition {
     /// error that has passed, or a restored file, has closed.
     pub async fn is_survey_current(&self, survey: &Survey) -> bool {
         let Some(known) = survey.holes.first() else { return false };
-        let Ok(Some((mut verifier, _))) = self.open_verifier(survey.base).await else {
+        let Ok(Some((mut verifier, _))) = self.open_verifier(survey.base) else {
             return false;
         };
 
@@ -280,13 +293,13 @@ impl Partition {
     /// The first intact batches of `offsets`, whether they are committed or not. They end at a hole,
     /// which is reported. `None` if the replica cannot be read now.
     pub async fn read_intact(&self, offsets: Range<Offset>) -> Option<ReplicaExcerpt> {
-        let (mut verifier, version) = self.open_verifier(offsets.start).await.ok()??;
+        let (mut verifier, version) = self.open_verifier(offsets.start).ok()??;
         let is_in_log = verifier.expected.segment.contains(&offsets.start)
             && verifier.expected.log_start <= offsets.start;
 
         let mut excerpt = Excerpt::default();
         if is_in_log {
-            let report = || self.report_corruption(offsets.start);
+            let report = || self.report_hole(offsets.start, version);
             excerpt = verifier.read_excerpt(offsets.clone(), &report).await.ok()?;
         }
 
@@ -310,11 +323,15 @@ impl Partition {
     /// Verifies the next batches, and reports a hole. `None` if the replica cannot be read now.
     pub async fn scrub(&self, cursor: &mut ScrubCursor) -> Option<ScrubStep> {
         let was_packed = self.gauges_if_packed().is_some();
-        let (mut verifier, version) = self.open_verifier(cursor.offset).await.ok()??;
+        let step = self.scrub_step(cursor).await;
         if was_packed {
             self.pack();
         }
+        step
+    }
 
+    async fn scrub_step(&self, cursor: &mut ScrubCursor) -> Option<ScrubStep> {
+        let (mut verifier, version) = self.open_verifier(cursor.offset).ok()??;
         let segment = verifier.expected.segment.clone();
         if cursor.offset >= segment.end {
             return None;
@@ -338,7 +355,7 @@ impl Partition {
                     }
                 }
                 Some(Piece::Hole(_)) => {
-                    self.report_corruption(segment.start);
+                    self.report_hole(segment.start, version);
                     step.is_intact = false;
                     break;
                 }
@@ -352,12 +369,11 @@ impl Partition {
 
     /// `None` if the partition is not served. The verifier holds no lock, so what it finds counts only
     /// if the layout is the same afterwards.
-    async fn open_verifier(
+    fn open_verifier(
         &self,
         offset: Offset,
     ) -> io::Result<Option<(SegmentVerifier<DynEnv>, LayoutVersion)>> {
         let Some(_stays) = self.hold_directory() else { return Ok(None) };
-        let _alone = self.hold_segments().await;
 
         let state = self.lock();
         if state.unavailable.is_some() || state.log.is_failed() {

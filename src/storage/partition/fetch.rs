@@ -4,6 +4,7 @@
 //! A follower serves consumers, too, up to its own high watermark (KIP-392). That of the leader may be
 //! higher, so a consumer may get nothing for a moment.
 
+use std::ops::Range;
 use std::{io, mem};
 
 use bytes::{Bytes, BytesMut};
@@ -65,6 +66,8 @@ pub struct FoundRecords {
     pub slice: FileSlice<DynEnv>,
     /// Where the reader may go on, if the slice begins with a mirror's filler.
     pub after_filler: Option<Offset>,
+    /// The offsets that the segment of the slice had when the read was planned.
+    pub segment: Range<Offset>,
 }
 
 #[derive(Clone, Debug, thiserror::Error)]
@@ -79,8 +82,9 @@ pub enum FetchError {
     Damaged,
     #[error("the records are only in the object store")]
     Tiered(TieredRead),
-    #[error("the records have left the disk during the read, and are in the object store")]
-    Offloaded,
+    /// A new read finds the records in a compacted segment, or in the object store.
+    #[error("the records have left their files during the read")]
+    Overtaken,
     #[error("a follower begins at offset {0}: earlier records are in the object store")]
     MovedToTier(Offset),
 }
@@ -113,60 +117,52 @@ impl Partition {
 
     /// Plans a read and resolves it.
     pub async fn find_records(&self, params: &FetchParams) -> Result<FoundRecords, FetchError> {
-        loop {
-            let replacements;
-            let version;
-            let readable_end;
-            let mut log = {
-                let mut state = self.lock();
-                replacements = state.replacements;
-                version = state.layout_version();
-                let log = self.plan_read(&mut state, params)?;
-                let has_records = log.diverging.is_none() && !log.is_at_end;
-                readable_end =
-                    if has_records { state.readable_end(params.fetch_offset)? } else { None };
-                log
-            };
-            let lookup = match mem::replace(&mut log.plan, ReadPlan::Ready(FileSlice::empty())) {
-                ReadPlan::Ready(slice) => {
-                    let slice = cut_before_hole(slice, readable_end);
-                    return Ok(FoundRecords { log, slice, after_filler: None });
-                }
-                ReadPlan::Lookup(lookup) => lookup,
-            };
+        let mut found = self.look_up(params).await?;
+        if let Err(error) = &found
+            && Box::pin(self.repair_index_after(error)).await
+        {
+            found = Box::pin(self.look_up(params)).await?;
+        }
 
-            let found = lookup.search().await;
-            if let Err(error) = &found {
-                self.wait_for_replacement().await;
-                if Box::pin(self.repair_index_after(error)).await {
-                    continue;
-                }
-            }
-            if !self.is_lookup_outdated(replacements) {
-                let FoundSlice { slice, after_filler } =
-                    found.map_err(|error| self.on_read_error(params.fetch_offset, &error))?;
-                if let Some(fault) = lookup.index_fault() {
+        found.map_err(|error| self.on_read_error(params.fetch_offset, &error))
+    }
+
+    /// The outer error refuses the read, and the inner one is that of the files.
+    async fn look_up(
+        &self,
+        params: &FetchParams,
+    ) -> Result<Result<FoundRecords, ReadError>, FetchError> {
+        let version;
+        let readable_end;
+        let (base, end);
+        let mut log = {
+            let mut state = self.lock();
+            version = state.layout_version();
+            (base, end) = state.log.segment_of(params.fetch_offset);
+            let log = self.plan_read(&mut state, params)?;
+            let has_records = log.diverging.is_none() && !log.is_at_end;
+            readable_end =
+                if has_records { state.readable_end(params.fetch_offset)? } else { None };
+            log
+        };
+
+        let found = match mem::replace(&mut log.plan, ReadPlan::Ready(FileSlice::empty())) {
+            ReadPlan::Ready(slice) => Ok(FoundSlice { slice, after_filler: None, segment: None }),
+            ReadPlan::Lookup(lookup) => {
+                let found = lookup.search().await;
+                if let Some(fault) = lookup.index_fault().filter(|_| found.is_ok()) {
                     self.report_index_fault(fault, version);
                 }
-                let slice = cut_before_hole(slice, readable_end);
-                return Ok(FoundRecords { log, slice, after_filler });
+                found
             }
-        }
-    }
+        };
 
-    /// A replacement renames its files some syncs before it is counted. A lookup that fails in between has met no damage.
-    pub(super) async fn wait_for_replacement(&self) {
-        drop(Box::pin(self.hold_segments()).await);
-    }
-
-    /// A lookup opens files by their names. After a compaction it may have missed some, or have paired old records
-    /// with a new index, which no longer lists their aborted transactions.
-    pub(super) fn is_lookup_outdated(&self, replacements_before: u64) -> bool {
-        let is_outdated = self.lock().replacements != replacements_before;
-        if is_outdated {
-            self.env.on_interrupted(Work::Lookup);
-        }
-        is_outdated
+        Ok(found.map(|FoundSlice { slice, after_filler, segment }| FoundRecords {
+            log,
+            slice: cut_before_hole(slice, readable_end),
+            after_filler,
+            segment: segment.unwrap_or(base..end),
+        }))
     }
 
     fn plan_read(
@@ -218,10 +214,13 @@ impl Partition {
             self.env.on_interrupted(Work::Read);
         }
         if from < start && state.config.is_tiered() {
-            return FetchError::Offloaded;
+            return FetchError::Overtaken;
         }
         if from < start {
             return OffsetOutOfRange { requested: from, start, end }.into();
+        }
+        if error.is_overtaken() {
+            return FetchError::Overtaken;
         }
         self.report_damage(&mut state, from, error);
         FetchError::Damaged

@@ -14,10 +14,10 @@ use crate::log::producer_state::AppendOrigin;
 use crate::log::read::ReadError;
 use crate::log::txn_marker::TxnMarker;
 use crate::partition::Partition;
-use crate::partition::fetch::{FetchParams, read_bytes};
+use crate::partition::fetch::{FetchParams, FoundRecords, read_bytes};
 use crate::partition::produce::{Acks, AppendOutcome, AppendTerms, ProduceError};
 use crate::partition::waiters::WaiterId;
-use crate::protocol::records::batch::{Batch, BatchHeader};
+use crate::protocol::records::batch::Batch;
 use crate::types::{LeaderEpoch, Offset, VerificationGuard};
 
 pub struct LedPartition {
@@ -117,28 +117,16 @@ impl LedPartition {
             last_fetched_epoch: None,
         };
         let failed = |error| io::Error::other(self.partition.on_read_error(from, &error));
-        loop {
-            let replacements = self.partition.lock().replacements;
-            let slice = self.partition.find_records(&params).await.map_err(io::Error::other)?.slice;
-            let bytes = read_bytes(&slice).await.map_err(|error| failed(error.into()))?;
+        let found = self.partition.find_records(&params).await.map_err(io::Error::other)?;
+        let FoundRecords { slice, segment, .. } = found;
+        let bytes = read_bytes(&slice).await.map_err(|error| failed(error.into()))?;
 
-            // After compaction the slice may be of a later segment than `from`.
-            let first =
-                BatchHeader::parse(&bytes).map_or(from, |batch| batch.base_offset().max(from));
-            let (base, end) = self.partition.lock().log.segment_of(first);
-            let batches = bytes.clone();
-            let is_cut = slice.len < slice.available;
-            let checking =
-                self.partition.env.offload(move || intact_bytes(batches, from..end, is_cut));
-            if let Some(len) = checking.await {
-                return Ok(bytes.slice(..len));
-            }
-
-            // A merged file has its name before the log knows that the segment reaches further.
-            self.partition.wait_for_replacement().await;
-            if !self.partition.is_lookup_outdated(replacements) {
-                return Err(failed(ReadError::Damaged { base, at: slice.at }));
-            }
+        let batches = bytes.clone();
+        let unread = from..segment.end;
+        let is_cut = slice.len < slice.available;
+        match self.partition.env.offload(move || intact_bytes(batches, unread, is_cut)).await {
+            Some(len) => Ok(bytes.slice(..len)),
+            None => Err(failed(ReadError::Damaged { base: segment.start, at: slice.at })),
         }
     }
 }

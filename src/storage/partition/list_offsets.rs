@@ -127,14 +127,13 @@ impl Partition {
         self.lock().check_listable(params)?;
         let _ = Box::pin(self.measure()).await;
 
+        // The answer must be a record that the log still has, so the search follows a deletion.
         loop {
             let limit;
-            let replacements;
             let version;
             let lookup = {
                 let state = self.lock();
                 limit = state.last_fetchable_offset(params)?;
-                replacements = state.replacements;
                 version = state.layout_version();
                 state.log.timestamp_lookup()
             };
@@ -143,20 +142,12 @@ impl Partition {
                 Some(timestamp_ms) => lookup.at_or_after_within(timestamp_ms, limit, memory).await,
                 None => lookup.largest_timestamp_within(limit, memory).await,
             };
-            let lacks_largest = timestamp_ms.is_none() && matches!(found, Ok(None));
-            if found.is_err() || lacks_largest {
-                self.wait_for_replacement().await;
-            }
-            if self.is_lookup_outdated(replacements) {
-                continue;
-            }
-
             if let Some(fault) = lookup.index_fault().filter(|_| found.is_ok()) {
                 self.report_index_fault(fault, version);
             }
 
             match found.map_err(|error| self.on_read_error(lookup.start(), &error)) {
-                Err(FetchError::Offloaded | FetchError::OutOfRange(_)) => {}
+                Err(FetchError::Overtaken | FetchError::OutOfRange(_)) => {}
                 Ok(Some(found)) if self.lock().has_deleted(found.offset, lookup.start()) => {}
                 found => return Ok(found?.map(ListedOffset::from)),
             }

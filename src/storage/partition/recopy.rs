@@ -225,17 +225,10 @@ impl PartitionRecopy<'_> {
             partition.flusher.check_sync(partition.env.disk().sync_dir(&dir).await)?;
         }
 
-        {
-            // The reads that have begun are repeated, and then refused like the later ones.
-            let mut state = partition.lock();
-            state.reported.swapping_end = self.offsets.end;
-            state.replacements += 1;
-        }
         let segments = self.copy.finish();
         let replaced = partition.replace_segments(&segments).await;
 
         let mut state = partition.lock();
-        state.reported.swapping_end = Offset(0);
         state.damage_reported.remove(&self.survey.base);
         state.waiters.wake_all();
         replaced?;

@@ -92,27 +92,8 @@ impl Partition {
             at_least_one: true,
             include_aborted_txns: false,
         };
-        loop {
-            let replacements = self.lock().replacements;
-            let plan = self.lock().log.read_undeleted(&request)?;
-            match plan.resolve().await {
-                Ok(slice) => return Ok(slice),
-                Err(error) => self.fail_unless_outdated(replacements, from, error).await?,
-            }
-        }
-    }
-
-    async fn fail_unless_outdated(
-        &self,
-        replacements_before: u64,
-        from: Offset,
-        error: ReadError,
-    ) -> Result<(), FetchError> {
-        self.wait_for_replacement().await;
-        if self.is_lookup_outdated(replacements_before) || self.repair_index_after(&error).await {
-            return Ok(());
-        }
-        Err(self.on_read_error(from, &error))
+        let plan = self.lock().log.read_undeleted(&request)?;
+        plan.resolve().await.map_err(|error| self.on_read_error(from, &error))
     }
 
     pub async fn bytes_between(
@@ -140,18 +121,11 @@ impl Partition {
         offsets: Range<Offset>,
         buffers: &BlockBuffers,
     ) -> Result<LocalBatches, FetchError> {
-        loop {
-            let replacements = self.lock().replacements;
-            let slice = self.find_slice(offsets.clone()).await?;
-            if let Some(block) = self.read_checked(epoch, &offsets, &slice, buffers).await? {
-                return Ok(block);
-            }
+        let slice = self.find_slice(offsets.clone()).await?;
+        let block = self.read_checked(epoch, &offsets, &slice, buffers).await?;
 
-            // A merged file has its name before the log knows that the segment reaches further. The
-            // slice may then have intact batches beyond `offsets`.
-            let damaged = ReadError::Damaged { base: offsets.start, at: slice.at };
-            self.fail_unless_outdated(replacements, offsets.start, damaged).await?;
-        }
+        let damaged = ReadError::Damaged { base: offsets.start, at: slice.at };
+        block.ok_or_else(|| self.on_read_error(offsets.start, &damaged))
     }
 
     /// The whole batches of `slice`. `None` if the first is corrupt, or they do not fit `offsets`.
@@ -206,14 +180,16 @@ impl Partition {
         epoch: LeaderEpoch,
         offsets: Range<Offset>,
     ) -> Result<Vec<AbortedTxn>, FetchError> {
-        loop {
-            let replacements = self.lock().replacements;
-            let reading = self.lock().log.aborted_txns(offsets.start, offsets.end);
-            match reading.await {
-                Ok(aborted) => return self.led_epoch(epoch).map(|_| aborted),
-                Err(error) => self.fail_unless_outdated(replacements, offsets.start, error).await?,
-            }
+        let read = || self.lock().log.aborted_txns(offsets.start, offsets.end);
+        let mut aborted = read().await;
+        if let Err(error) = &aborted
+            && self.repair_index_after(error).await
+        {
+            aborted = read().await;
         }
+
+        let aborted = aborted.map_err(|error| self.on_read_error(offsets.start, &error))?;
+        self.led_epoch(epoch).map(|_| aborted)
     }
 }
 

@@ -39,8 +39,8 @@ impl Storage {
         let replaced = repair.swap().await?;
         drop(working);
 
-        // Readers find the new files under the old names, so the old ones need no delay. A follower
-        // may wait for the next repair, which therefore must not wait for the queue of removals.
+        // A reader holds the segment that it reads, so the old files need no delay. A follower may
+        // wait for the next repair, which therefore must not wait for the queue of removals.
         self.env.spawn("remove-segments", replaced.remove_old());
         self.resume_cleaning(partition);
         Ok(())

@@ -483,7 +483,7 @@ impl<'a> FetchRead<'a> {
         let mut fillers_passed = 0;
         let mut served = loop {
             match read(partition, target, &params).await {
-                Err(FetchError::Offloaded) => {}
+                Err(FetchError::Overtaken) => {}
                 Err(FetchError::Tiered(log)) => {
                     let served = read_tiered(self.tiering, partition, &log, &params);
                     let next =

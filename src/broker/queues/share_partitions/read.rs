@@ -84,7 +84,7 @@ impl SharePartition {
         while let Some(wanted) = self.view(|window| window.wanted_by(read.demand, rules))? {
             match self.fetch_at(wanted, read).await {
                 Ok(Some(found)) => return Ok(found),
-                Ok(None) | Err(ShareReadError::Log(_, FetchError::Offloaded)) => {}
+                Ok(None) | Err(ShareReadError::Log(_, FetchError::Overtaken)) => {}
                 Err(ShareReadError::Log(from, FetchError::OutOfRange(log))) if from < log.start => {
                     self.change(rules, |window| {
                         window.skip(from.0..log.start.0, Absence::Deleted)

@@ -12,9 +12,10 @@ use crate::log::LogConfig;
 use crate::log::cleaner::CleanError;
 use crate::log::cleaner::filter::FilteredBatches;
 use crate::log::cleaner::replacement::SegmentReplacement;
-use crate::log::index::{OffsetEntry, SegmentIndex};
-use crate::log::read::SegmentView;
 use crate::log::deleted_files;
+use crate::log::handles::Hold;
+use crate::log::index::{OffsetEntry, SegmentIndex};
+use crate::log::read::{LogView, SegmentView};
 use crate::log::segment::{ClosedSegment, FileKind, Measured, cleaned_segment_path};
 use crate::log::txn_index::AbortedTxn;
 use crate::log::write_error::WriteError;
@@ -31,6 +32,7 @@ pub(super) struct CleanedSegment<E: Env> {
     config: Arc<LogConfig>,
     /// The bases of the old segments. The new segment has the base of the first one.
     bases: Vec<Offset>,
+    holds: Vec<Option<Hold<FileOf<E>>>>,
     old_bytes: u64,
     log: FileOf<E>,
     size: u64,
@@ -63,6 +65,7 @@ impl<E: Env> CleanedSegment<E> {
             dir: dir.clone(),
             config: config.clone(),
             bases: Vec::new(),
+            holds: Vec::new(),
             old_bytes: 0,
             log: created().map_err(WriteError::of_write)?,
             size: 0,
@@ -87,9 +90,10 @@ impl<E: Env> CleanedSegment<E> {
     }
 
     /// Begins to take the batches of this old segment.
-    pub fn begin(&mut self, segment: &SegmentView, measured: Measured) {
+    pub fn begin(&mut self, view: &LogView<E>, segment: &SegmentView, measured: Measured) {
         assert!(self.bases.last().is_none_or(|last| *last < segment.base), "oldest first");
         self.bases.push(segment.base);
+        self.holds.push(view.handles.hold(segment.base));
         self.old_bytes += measured.bytes;
         self.largest_timestamp_ms = self.largest_timestamp_ms.max(measured.largest_timestamp_ms);
     }
@@ -141,7 +145,7 @@ impl<E: Env> CleanedSegment<E> {
             self.index.max_time().map_or(self.largest_timestamp_ms, |max| max.timestamp_ms);
         let measured = Measured { bytes: self.size, largest_timestamp_ms };
         let segment = ClosedSegment::new(self.base(), measured, &self.index, &aborted);
-        Ok(Some(SegmentReplacement::new(self.env, self.dir, self.bases, segment)))
+        Ok(Some(SegmentReplacement::new(self.env, self.dir, self.bases, self.holds, segment)))
     }
 
     async fn complete(&mut self, aborted: &[AbortedTxn]) -> Result<bool, CleanError> {

@@ -57,7 +57,7 @@ impl<E: Env> LogCleaning<E> {
             let dir: &Arc<Path> = &self.view.dir;
             let mut cleaned =
                 CleanedSegment::create(&self.view.env, dir, &self.config, first.base)?;
-            cleaned.begin(&first, measured);
+            cleaned.begin(&self.view, &first, measured);
             if let Err(error) = self.fill(&mut cleaned, first).await {
                 cleaned.discard()?;
                 return Err(error);
@@ -96,7 +96,7 @@ impl<E: Env> LogCleaning<E> {
         while let Some((segment, measured)) = self.segment_to_filter()?
             && cleaned.has_room_for(&segment, measured)
         {
-            cleaned.begin(&segment, measured);
+            cleaned.begin(&self.view, &segment, measured);
             self.filter_segment(&segment, cleaned).await?;
             self.next += 1;
         }

@@ -153,7 +153,7 @@ impl<E: Env> Recopy<E> {
 
         // Only a segment that stays empty takes this age.
         let measured = Measured { bytes: 0, largest_timestamp_ms: self.now_ms };
-        files.begin(&SegmentView { base, ..self.view.segment_for(base) }, measured);
+        files.begin(&self.view, &SegmentView { base, ..self.view.segment_for(base) }, measured);
 
         let deriver = SegmentDeriver::new(base, std::mem::take(&mut self.producers), u32::MAX);
         let unwritten = FilteredBatches { has_rewritten: true, ..FilteredBatches::default() };

@@ -13,9 +13,10 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::env::Env;
 use crate::env::disk::Disk;
+use crate::env::{Env, FileOf};
 use crate::log::deleted_files;
+use crate::log::handles::{self, Hold};
 use crate::log::segment::{
     ClosedSegment, FILE_KINDS, FileKind, cleaned_segment_path, deleted_segment_path, segment_path,
     swap_segment_path,
@@ -30,6 +31,8 @@ pub struct SegmentReplacement<E: Env> {
     dir: Arc<Path>,
     /// The segments that it replaces, oldest first.
     old: Vec<Offset>,
+    /// One for each of `old`. A copy that needs more segments than the log has lacks some.
+    holds: Vec<Option<Hold<FileOf<E>>>>,
     segment: ClosedSegment,
 }
 
@@ -38,10 +41,12 @@ impl<E: Env> SegmentReplacement<E> {
         env: E,
         dir: Arc<Path>,
         old: Vec<Offset>,
+        holds: Vec<Option<Hold<FileOf<E>>>>,
         segment: ClosedSegment,
     ) -> SegmentReplacement<E> {
         assert_eq!(old.first(), Some(&segment.base), "it begins where the first one did");
-        SegmentReplacement { env, dir, old, segment }
+        assert_eq!(holds.len(), old.len(), "each old segment is retired for its readers");
+        SegmentReplacement { env, dir, old, holds, segment }
     }
 
     pub fn old(&self) -> &[Offset] {
@@ -105,7 +110,10 @@ impl<E: Env> SegmentReplacement<E> {
         // The remaining files alone would look like a complete replacement, so this is synced first.
         self.env.disk().sync_dir(&self.dir).await?;
         for kind in self.kinds() {
-            deleted_files::remove_if_exists(&self.env, &cleaned_segment_path(&self.dir, base, kind))?;
+            deleted_files::remove_if_exists(
+                &self.env,
+                &cleaned_segment_path(&self.dir, base, kind),
+            )?;
         }
         Ok(())
     }
@@ -128,7 +136,11 @@ impl<E: Env> SegmentReplacement<E> {
 
     /// Renames the old files. The snapshot at the base of the new segment is kept.
     fn retire_old(&self) -> Result<(), WriteError> {
-        for &base in &self.old {
+        for (&base, hold) in self.old.iter().zip(&self.holds) {
+            if let Some(hold) = hold {
+                handles::retire(&self.env, &self.dir, base, hold);
+            }
+
             let goes = |kind: &FileKind| *kind != FileKind::Snapshot || base != self.segment.base;
             for kind in FILE_KINDS.into_iter().filter(goes) {
                 let from = segment_path(&self.dir, base, kind);
@@ -160,6 +172,7 @@ impl<E: Env> SegmentReplacement<E> {
 
     /// Removes the old files, after a pause for readers that still use them.
     pub async fn remove_old(self) {
+        drop(self.holds);
         deleted_files::remove(&self.env, deleted_files::paths(&self.dir, &self.old)).await;
     }
 }

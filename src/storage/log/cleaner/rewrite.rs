@@ -56,7 +56,7 @@ impl<E: Env> Log<E> {
         let unmeasured = Measured { bytes: old.size_bytes(), largest_timestamp_ms: now_ms };
         let measured = closed.and_then(|closed| closed.measured).unwrap_or(unmeasured);
         let mut new = CleanedSegment::create(self.env(), &old.view.dir, &self.config, base)?;
-        new.begin(&old.segment, measured);
+        new.begin(&old.view, &old.segment, measured);
 
         Ok(Some(SegmentRewrite {
             old,
