@@ -33,6 +33,7 @@ use super::table::Printer;
 use super::{load, output, serve};
 
 mod from_kafka;
+mod next_start;
 
 const FORMAT_HELP: &str = "\
 Examples:
@@ -62,7 +63,7 @@ pub enum Command {
     /// Print a random id, for a new cluster
     #[command(after_help = "Examples:\n  ottla storage random-uuid")]
     RandomUuid,
-    /// Show the cluster id and node id of the log directories, and their problems
+    /// Show the ids and problems of the log directories, and what a start would cut or rebuild
     #[command(after_help = "Examples:\n  ottla storage info --config server.properties")]
     Info {
         #[command(flatten)]
@@ -352,6 +353,7 @@ fn info(start: &StartupConfig, json: bool) -> Result<(), Failure> {
     let empty = MetadataImage::default();
     let defaults = from_kafka::changed_defaults(start, image.as_ref().unwrap_or(&empty));
     let mut has_run_kafka = false;
+    let mut next_starts = Vec::new();
 
     for path in &paths {
         let properties = match read(path) {
@@ -374,6 +376,13 @@ fn info(start: &StartupConfig, json: bool) -> Result<(), Failure> {
         problems.extend(inspection.obstacles.iter().map(ToString::to_string));
         has_run_kafka |= inspection.is_of_kafka;
 
+        let known = image.as_ref().unwrap_or(&empty);
+        let next_start = runtime
+            .block_on(next_start::inspect(&env, start, known, path, &properties))
+            .inspect_err(next_start::warn_unknown)
+            .unwrap_or_default();
+        next_starts.extend(next_start.as_ref().map(|logs| next_start::describe(path, logs)));
+
         if json {
             let changed_defaults = if inspection.is_of_kafka { &defaults[..] } else { &[] };
             let MetaProperties { cluster_id, node_id, directory_id, .. } = &properties;
@@ -383,6 +392,7 @@ fn info(start: &StartupConfig, json: bool) -> Result<(), Failure> {
                 "node_id": node_id.0,
                 "directory_id": directory_id.map(|id| id.to_string()),
                 "changed_defaults": changed_defaults,
+                "next_start": next_start,
             }))?;
         }
         let first = first.get_or_insert_with(|| properties.clone());
@@ -400,6 +410,9 @@ fn info(start: &StartupConfig, json: bool) -> Result<(), Failure> {
         output.text(&found_metadata(&properties))?;
     }
 
+    for text in &next_starts {
+        output.text(text)?;
+    }
     if has_run_kafka && !defaults.is_empty() {
         output.text(&listed_defaults(&defaults))?;
     }

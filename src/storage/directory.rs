@@ -43,6 +43,8 @@ pub mod metadata_offset;
 pub mod name;
 pub mod offset_checkpoint;
 pub mod open;
+#[doc(hidden)]
+pub mod preview;
 pub mod removal_delay;
 pub mod reserve;
 pub mod startup;
@@ -187,12 +189,7 @@ impl LogDirectory {
     pub fn startup_offsets(&self, name: &TopicPartition) -> Option<CheckpointOffsets> {
         let written = self.written();
         let at = |which| written.offsets[&which].get(name).copied();
-        written.unclaimed.get(name).map(|()| CheckpointOffsets {
-            recovery_point: at(OffsetCheckpoint::RecoveryPoint).unwrap_or_default(),
-            log_start: at(OffsetCheckpoint::LogStart),
-            high_watermark: at(OffsetCheckpoint::Replication).unwrap_or_default(),
-            cleaned_end: at(OffsetCheckpoint::Cleaner),
-        })
+        written.unclaimed.get(name).map(|()| CheckpointOffsets::from_entries(at))
     }
 
     /// To be called when the log was opened or deleted. From then on its owner updates the entries.

@@ -323,7 +323,7 @@ pub(super) async fn start_up(
     format::check_may_found(env, &start)?;
     super::store::check(env, &start).await.map_err(SecurityError::from)?;
     let disks =
-        LogDirectories::open_with(env, &start.config, &start.cluster, copies(&start)).await?;
+        LogDirectories::open_with(env, &start.config, &start.cluster, Copies::of(&start)).await?;
     let metadata = disks.get(Path::new(start.config.metadata_dir())).clone();
     monitor.set_stage(Stage::OpeningMetadata);
     tokio::select! {
@@ -331,15 +331,6 @@ pub(super) async fn start_up(
         started = start_on(env, (start, security), bound, disks, monitor) => started,
         // What waits for other nodes would wait for ever.
         offline = failed(&metadata) => Err(RunError::Offline(offline)),
-    }
-}
-
-/// A controller that names only one controller may name itself.
-fn copies(start: &StartupConfig) -> Copies {
-    let Membership { is_controller, voters, bootstrap_servers, .. } = &start.membership;
-    match voters.len().max(bootstrap_servers.len()) > usize::from(*is_controller) {
-        true => Copies::OnOtherNodes,
-        false => Copies::OnlyHere,
     }
 }
 

@@ -286,6 +286,14 @@ impl DirectoryFiles {
         Ok(parse_clean_shutdown(&contents))
     }
 
+    /// As `take_clean_shutdown`, but nothing changes.
+    pub(super) async fn has_clean_shutdown(&self) -> Result<bool, DirectoryError> {
+        let path = self.path.join(CLEAN_SHUTDOWN);
+        let contents = atomic_write::read(self.disk(), &path).await;
+        let contents = contents.map_err(io_error("read", &path))?;
+        Ok(contents.as_deref().and_then(parse_clean_shutdown).is_some())
+    }
+
     /// After a rollback, the release that has written these files would believe them.
     fn remove_retired_files(&self) -> Result<(), DirectoryError> {
         let disk = self.env.disk();

@@ -44,6 +44,25 @@ pub struct CheckpointOffsets {
 }
 
 impl CheckpointOffsets {
+    pub(super) fn from_entries(entry: impl Fn(OffsetCheckpoint) -> Option<Offset>) -> Self {
+        CheckpointOffsets {
+            recovery_point: entry(OffsetCheckpoint::RecoveryPoint).unwrap_or_default(),
+            log_start: entry(OffsetCheckpoint::LogStart),
+            high_watermark: entry(OffsetCheckpoint::Replication).unwrap_or_default(),
+            cleaned_end: entry(OffsetCheckpoint::Cleaner),
+        }
+    }
+
+    /// The offset below which the batches are known to have been synced. The high watermarks of Kafka
+    /// and of earlier releases may name records that were not.
+    pub(super) fn synced_end(&self, has_synced_high_watermarks: bool) -> Offset {
+        if has_synced_high_watermarks {
+            self.recovery_point.max(self.high_watermark)
+        } else {
+            self.recovery_point
+        }
+    }
+
     /// What these entries tell the recovery of a replica after a crash.
     pub(crate) fn state(&self) -> CheckpointState {
         CheckpointState {

@@ -11,7 +11,8 @@ use std::sync::Arc;
 use ottla_base::{info, warn};
 
 use crate::config::broker::BrokerConfig;
-use crate::config::builder::ExpectedCluster;
+use crate::config::builder::{ExpectedCluster, StartupConfig};
+use crate::config::quorum::Membership;
 use crate::directory::LogDirectory;
 use crate::directory::error::{DirectoryError, io_error};
 use crate::directory::files::{CleanShutdown, DirectoryFiles, FoundLog, read_text};
@@ -40,15 +41,12 @@ impl LocatedLog {
     /// The offset below which the batches of the log are known to have been synced.
     pub(crate) fn synced_end(&self, name: &TopicPartition) -> Offset {
         let checkpointed = self.directory.startup_offsets(name).unwrap_or_default();
-        let recovery_point = checkpointed.recovery_point;
 
-        if self.clean_shutdown && recovery_point == Offset(0) {
+        if self.clean_shutdown && checkpointed.recovery_point == Offset(0) {
             // A clean shutdown has synced all, and the entry that says how much may be lost.
             UNKNOWN_END
-        } else if self.directory.has_synced_high_watermarks {
-            recovery_point.max(checkpointed.high_watermark)
         } else {
-            recovery_point
+            checkpointed.synced_end(self.directory.has_synced_high_watermarks)
         }
     }
 }
@@ -74,6 +72,15 @@ type MovedLogs = Vec<(usize, TopicPartition)>;
 pub enum Copies {
     OnlyHere,
     OnOtherNodes,
+}
+
+impl Copies {
+    pub fn of(start: &StartupConfig) -> Copies {
+        // A controller that names only one controller may name itself.
+        let Membership { is_controller, voters, bootstrap_servers, .. } = &start.membership;
+        let has_others = voters.len().max(bootstrap_servers.len()) > usize::from(*is_controller);
+        if has_others { Copies::OnOtherNodes } else { Copies::OnlyHere }
+    }
 }
 
 /// The directories, with their locks. `check_and_format` formats those that are new.

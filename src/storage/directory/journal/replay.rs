@@ -8,7 +8,7 @@
 //! | 1. Each batch is in its segment, or in a `-stray` directory if it does not fit there | replays again |
 //! | 2. The journal is removed | recovers the logs |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
@@ -43,8 +43,7 @@ pub async fn replay(directory: &LogDirectory, copies: Copies) -> Result<(), Dire
     let disk = files.disk();
     let path = files.path();
 
-    let is_marked = disk.exists(&path.join(MARKER)).map_err(io_error("look at", path))?;
-    let marker = if is_marked { Marker::Present } else { Marker::Absent };
+    let marker = marker(files)?;
     let generations = generations(disk, path).map_err(io_error("list", path))?;
     let (found, outline) = scan(files, &generations).await?;
 
@@ -69,6 +68,29 @@ pub async fn replay(directory: &LogDirectory, copies: Copies) -> Result<(), Dire
     removed.map_err(io_error("remove the journal of", path))?;
     info!(directory = %path.display(), segments = segments.len(), "journal replayed");
     Ok(())
+}
+
+/// The names of the logs into which `replay` would write. It changes nothing, and fails as that would.
+pub(in crate::directory) async fn journaled_logs(
+    files: &DirectoryFiles,
+    copies: Copies,
+) -> Result<BTreeSet<String>, DirectoryError> {
+    let path = files.path();
+    let generations = generations(files.disk(), path).map_err(io_error("list", path))?;
+    let (found, outline) = scan(files, &generations).await?;
+
+    match decide(marker(files)?, found, copies) {
+        Action::Refuse(refusal) => Err(explain(path, refusal)),
+        Action::Skip | Action::Replay(_) => {
+            Ok(outline.logs.into_values().map(|log| log.name).collect())
+        }
+    }
+}
+
+fn marker(files: &DirectoryFiles) -> Result<Marker, DirectoryError> {
+    let path = files.path();
+    let is_marked = files.disk().exists(&path.join(MARKER)).map_err(io_error("look at", path))?;
+    Ok(if is_marked { Marker::Present } else { Marker::Absent })
 }
 
 /// A clean stop unlocks a directory before it marks it, unless another one has failed. So a mark
