@@ -7,6 +7,7 @@ use crate::log::checkpoint::LEADER_EPOCH_FILE;
 use crate::log::index::SegmentIndex;
 use crate::log::partition_metadata::PARTITION_METADATA_FILE;
 use crate::log::segment::{FileKind, parse_name};
+use crate::log::txn_index::ENTRY_BYTES;
 use crate::types::Offset;
 
 /// A file in the directory of a log.
@@ -237,6 +238,9 @@ impl fmt::Display for Step {
             Step::ReplaceIndexes { base, .. } => {
                 write!(f, "rebuild the indexes of {}", FileName::records(*base))
             }
+            Step::ExtendIndexes { base, index, .. } if index.is_unwritten() => {
+                write!(f, "rebuild the indexes of {} in place", FileName::records(*base))
+            }
             Step::ExtendIndexes { base, index, .. } => {
                 let records = FileName::records(*base);
                 write!(f, "rebuild the indexes of {records} after {}", written_entries(index))
@@ -246,7 +250,9 @@ impl fmt::Display for Step {
                 write!(f, "trim the indexes of {records} to {}", written_entries(index))
             }
             Step::WriteTxnIndex { bytes, kept_bytes, .. } => {
-                write!(f, "rebuild {subject} from byte {kept_bytes} to {}", bytes.len())
+                let kept = kept_bytes / ENTRY_BYTES;
+                let added = bytes.len() / ENTRY_BYTES - kept;
+                write!(f, "rebuild {subject} with {kept} old and {added} new entries")
             }
             Step::WriteSnapshot { .. } => write!(f, "rebuild {subject}"),
             Step::ReportCorrupt(_) => write!(f, "replace {subject}, which the records contradict"),
