@@ -141,6 +141,13 @@ impl<E: Env> Executor<'_, E> {
         }
 
         let Some(Evidence { file, position, .. }) = cut.shortened() else { return Ok(()) };
+
+        // A power loss could keep the cut and undo the removals. Where compaction may leave gaps, the
+        // next start would then go on with those segments, and skip the records that were torn.
+        if self.known.has_gaps && !cut.segments.is_empty() {
+            env.disk().sync_dir(dir).await?;
+        }
+
         let records = self.place.open(file)?;
         records.set_len(*position)?;
 
