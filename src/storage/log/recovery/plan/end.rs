@@ -231,9 +231,12 @@ pub(super) fn cut_failed_write(segment: &LoadedSegment, next: Offset) -> Option<
 /// zeroes, and a batch that ends in zeroes looks valid. It is acknowledged, and a power loss then
 /// takes its end. Records that may have been acknowledged are not written again, but their length is.
 fn make_lengths_durable(known: &Known, segments: &[LoadedSegment]) -> Vec<Step> {
-    let is_doubtful = |segment: &&LoadedSegment| {
-        segment.size > 0
-            && (segment.end > known.recovery_point || may_be_cut_at_recovery_point(known))
+    let is_doubtful = |segment: &&LoadedSegment| match segment.end.cmp(&known.recovery_point) {
+        _ if segment.size == 0 => false,
+        Ordering::Greater => true,
+        Ordering::Equal => may_be_cut_at_recovery_point(known),
+        // A crash within the step leaves one more byte, which would pass for damage here.
+        Ordering::Less => false,
     };
 
     let mut steps = Vec::new();
