@@ -60,7 +60,7 @@
 //!
 //! **`log`** is one log on disk: segments, indexes, producers and leader epochs. `log/append`
 //! writes, `log/read` finds records, `log/recovery` reads what a crash has left, and `log/cleaner`
-//! compacts.
+//! compacts. By `log/handles`, a reader keeps its segment while that is deleted or replaced.
 //!
 //! **`directory`** is a log directory from its lock to its clean shutdown: `meta.properties`, the
 //! checkpoints, the disk reserve, and finding, renaming and removing logs. `directory/flusher`
@@ -75,9 +75,8 @@
 //! **`partition`** is a short lock around a log and the pure `partition/replica`, which decides
 //! what follows from each event. `partition/leader` knows how far the followers are,
 //! `partition/isr` who is in sync, `partition/follower` what to fetch and where to truncate, and
-//! `partition/replica/confirmation` when a restarted replica may serve. A fetch or a search by time
-//! that a compaction overtakes is repeated. `partition/packed` serializes the state of an idle
-//! partition.
+//! `partition/replica/confirmation` when a restarted replica may serve. `partition/packed`
+//! serializes the state of an idle partition.
 //!
 //! **`storage`** is Kafka's LogManager. `storage/replicas` has one state for each replica, and the
 //! pure `storage/state` decides its transitions. Each operation has a file that is headed by its

@@ -15,8 +15,10 @@ use crate::directory::flusher::Flusher;
 use crate::env::disk::Disk;
 use crate::log::Log;
 use crate::log::checkpoint::write_checkpoints;
-use crate::log::cleaner::CleanerOptions;
+use crate::log::cleaner::{CleanError, CleanerOptions};
+use crate::log::packed::Packer;
 use crate::metadata::topic::PartitionRegistration;
+use crate::partition::corruption::ScrubCursor;
 use crate::partition::follower::ReplicaFetchResult;
 use crate::partition::list_offsets::ListOffsetsParams;
 use crate::protocol::records::batch::Batch;
@@ -224,7 +226,7 @@ async fn a_fetch_that_compaction_overtakes_shows_no_aborted_record_as_committed(
             visible.push(batch.base_offset().0);
         }
     }
-    assert_eq!(visible, [0, 3]);
+    assert_eq!(visible, [0], "the fetch reads the segment that it has begun with");
 }
 
 #[tokio::test]
@@ -290,6 +292,120 @@ async fn an_upload_that_compaction_overtakes_reports_no_damage() {
 
     assert_eq!(read.await.unwrap().len(), 2);
     assert!(hosted.0.lock().damage_reported.is_empty());
+}
+
+#[tokio::test]
+async fn a_fetch_at_each_step_of_a_compaction_finds_no_fault_in_an_index() {
+    let hosted = Hosted::with_segments(3).await;
+    let params = FetchParams { read_committed: true, ..one_batch_at(Offset(4)) };
+
+    for found in hosted.read_at_each_step(|| hosted.0.find_records(&params)).await {
+        let batch = Batch::parse(&read_bytes(&found.unwrap().slice).await.unwrap()).unwrap();
+        assert!(batch.next_offset() > Offset(4));
+    }
+    assert!(hosted.0.lock().reported.is_empty());
+}
+
+/// Deletes the closed segments, and removes their files.
+async fn delete_closed_segments(partition: &Partition) {
+    let deletion = {
+        let log = &mut partition.lock().log;
+        log.begin_delete_segments(log.segment_count() - 1, false, 0).unwrap().unwrap()
+    };
+    deletion.rename_files().await.unwrap();
+    partition.lock().log.on_segments_deleted(&deletion);
+    deletion.remove_files().await;
+}
+
+fn plan_from(partition: &Partition, from: Offset) -> ReadPlan<DynEnv> {
+    let log = &partition.lock().log;
+    let request = ReadRequest {
+        from,
+        limit: Offset(from.0 + 1),
+        bytes_max: u32::MAX,
+        at_least_one: true,
+        include_aborted_txns: false,
+    };
+    log.read(&request).unwrap()
+}
+
+#[tokio::test]
+async fn a_slow_reader_keeps_the_files_of_its_own_segment_and_of_no_other() {
+    let Hosted(partition, env) = Hosted::with_segments(20).await;
+    let open_before = env.disk().open_files();
+    let fetch = plan_from(&partition, Offset(3));
+    let aborted = partition.lock().log.aborted_txns(Offset(3), Offset(30));
+
+    delete_closed_segments(&partition).await;
+    assert_eq!(env.disk().open_files(), open_before + 4, "the records, and three indexes");
+
+    let slice = fetch.resolve().await.unwrap();
+    assert_eq!(Batch::parse(&read_bytes(&slice).await.unwrap()).unwrap().base_offset(), Offset(3));
+    assert!(aborted.await.unwrap_err().is_overtaken());
+
+    drop(slice);
+    assert_eq!(env.disk().open_files(), open_before);
+}
+
+#[tokio::test]
+async fn a_reader_of_a_deleted_topic_does_not_read_the_next_topic_of_that_name() {
+    let Hosted(partition, env) = Hosted::with_segments(2).await;
+    let fetch = plan_from(&partition, Offset(0));
+
+    partition.on_deleted(Unavailable::MovedAway);
+    let other = segment(0).map(|batch| batch.to_bytes()).concat();
+    env.disk().put(&Path::new(DIRECTORY).join(format!("t-0/{:020}.log", 0)), other);
+
+    assert!(fetch.resolve().await.err().unwrap().is_overtaken());
+}
+
+#[tokio::test]
+async fn retention_interrupts_the_cleaners_question_for_ages_and_fails_nothing() {
+    let Hosted(partition, _) = Hosted::with_segments(3).await;
+    let dirty = {
+        let log = &partition.lock().log;
+        log.dirty_segments(log.cleanable(log.end(), None).unwrap())
+    };
+
+    delete_closed_segments(&partition).await;
+
+    let error = CleanError::from(dirty.has_older(0, i64::MAX).await.unwrap_err());
+    assert!(matches!(error, CleanError::Interrupted), "{error}");
+}
+
+#[tokio::test]
+async fn a_log_with_a_reader_is_not_packed() {
+    let Hosted(partition, _) = Hosted::with_segments(2).await;
+    let mut buffer = [0; 1 << 12];
+    let mut packs = || {
+        let log = &mut partition.lock().log;
+        log.release();
+        log.pack(Path::new(DIRECTORY), &mut Packer::new(&mut buffer)).is_some()
+    };
+
+    let fetch = plan_from(&partition, Offset(0));
+    assert!(!packs());
+
+    drop(fetch);
+    assert!(packs());
+}
+
+#[tokio::test]
+async fn a_hole_that_a_truncation_shows_to_the_scrubber_or_a_send_is_not_surveyed() {
+    let hosted = Hosted::with_segments(1).await;
+    let mut cursor = ScrubCursor::at(Offset(0));
+    let scrub = hosted.begin(hosted.0.scrub(&mut cursor));
+
+    let truncation = hosted.0.lock().log.begin_truncate(Offset(1)).unwrap().unwrap();
+    let cut = truncation.resolve().await.unwrap();
+    hosted.0.lock().log.truncate(cut, 0).unwrap();
+
+    assert!(!scrub.await.unwrap().is_intact);
+    hosted.0.on_send_failed(Offset(0), &io::ErrorKind::UnexpectedEof.into());
+    assert!(hosted.0.lock().reported.is_empty());
+
+    hosted.0.on_send_failed(Offset(0), &io::Error::other("a bad sector"));
+    assert!(!hosted.0.lock().reported.is_empty());
 }
 
 #[tokio::test]
