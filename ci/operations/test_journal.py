@@ -1,5 +1,6 @@
 """A crashed node locks other programs out until its journals are replayed."""
 
+import json
 import os
 import subprocess
 
@@ -93,6 +94,49 @@ def test_a_start_script_works_after_a_crash(node):
 
     node.start().stop()
     assert locks(node) == [False, False]
+
+
+def contents(node):
+    return {file: file.read_bytes() for file in node.directory.rglob("*") if file.is_file()}
+
+
+def next_start(node):
+    directories = [json.loads(line) for line in storage(node, "info", "--json").stdout.splitlines()]
+    return {log["log"]: log for directory in directories for log in directory["next_start"] or []}
+
+
+def test_info_says_what_the_next_start_cuts_and_changes_nothing(node):
+    assert next_start(node) == {}, "a running node has no next start"
+
+    node.kill()
+    whole = sizes(node)
+    segment = next(segment for segment in whole if segment.parent.name == "keyed-0")
+    with segment.open("ab") as file:
+        file.write(BATCH[:40])
+    cut = f"cut 40 bytes off {segment.name} at byte {whole[segment]}"
+
+    before = contents(node)
+    assert f"unless the replay changes that, {cut}" in storage(node, "info").stdout
+    assert next_start(node)["keyed-0"]["depends_on_journal"]
+    assert contents(node) == before
+
+    assert storage(node, "replay").returncode == 0
+    with segment.open("r+b") as file:
+        file.seek(whole[segment])
+        file.write(BATCH[:40])
+    planned = next_start(node)["keyed-0"]
+    assert planned["steps"][0].startswith(cut)
+    assert (planned["depends_on_journal"], planned["refusal"], planned["unknown"]) == (False, None, None)
+
+    node.start()
+    wait_until(lambda: sizes(node) == whole)
+    node.stop()
+    assert planned["steps"][0] in node.log.read_text()
+    assert "closed cleanly" not in storage(node, "info").stdout
+
+    (segment.parent.parent / ".kafka_cleanshutdown").unlink()
+    os.truncate(segment, whole[segment] - 1)
+    assert "is damaged" in next_start(node)["keyed-0"]["refusal"]
 
 
 def test_a_replay_refuses_a_running_node_and_a_missing_disk(node):
