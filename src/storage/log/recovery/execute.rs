@@ -262,11 +262,15 @@ impl<E: Env> Executor<'_, E> {
 
     async fn sync(&self, files: &[FileName]) -> io::Result<()> {
         for name in files {
-            match self.outcome.written.get(name) {
-                Some(file) => file.sync().await?,
-                None if self.outcome.without_room.contains(name) => {}
-                None => self.place.open(name)?.sync().await?,
-            }
+            let file = match self.outcome.written.get(name) {
+                Some(file) => file.clone(),
+                None if self.outcome.without_room.contains(name) => continue,
+                None => self.place.open(name)?,
+            };
+
+            // After a failure the cache has bytes that the disk lacks. The next start would find the
+            // file right, and its own sync would succeed without writing them.
+            file.sync().await.inspect_err(|_| _ = file.drop_cache())?;
         }
         Ok(())
     }
