@@ -96,6 +96,7 @@ impl<E: Env> Executor<'_, E> {
                 self.extend_indexes(*base, index, *role).await
             }
             Step::TrimIndexes { base, index } => self.trim_indexes(*base, index),
+            Step::ReplaceTxnIndex { base, bytes } => self.replace_txn_index(*base, bytes).await,
             Step::WriteTxnIndex { base, bytes, kept_bytes } => {
                 self.write_from(FileName::live(*base, FileKind::TxnIndex), *kept_bytes, bytes)
             }
@@ -231,6 +232,20 @@ impl<E: Env> Executor<'_, E> {
         self.outcome.without_room.extend(FileName::sparse_indexes(base));
         self.outcome.in_memory.insert(base, index);
         Ok(())
+    }
+
+    async fn replace_txn_index(&mut self, base: Offset, bytes: &[u8]) -> io::Result<()> {
+        let disk = self.place.env.disk();
+        let name = FileName::live(base, FileKind::TxnIndex);
+
+        match write_atomically(disk, &self.place.path(&name), bytes).await {
+            Err(WriteError::DiskFull(error)) if is_disk_full(&error) => {
+                self.write_from(name.clone(), 0, bytes)?;
+                self.sync(&[name]).await?;
+                disk.sync_dir(self.place.dir).await
+            }
+            replaced => replaced.map_err(WriteError::into_io),
+        }
     }
 
     fn write_snapshot(&mut self, offset: Offset, bytes: &[u8]) -> io::Result<()> {

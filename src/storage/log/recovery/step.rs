@@ -75,6 +75,11 @@ pub enum Step {
         base: Offset,
         index: SegmentIndex,
     },
+    /// Writes the file under another name, and renames it durably. On a full disk it is overwritten.
+    ReplaceTxnIndex {
+        base: Offset,
+        bytes: Vec<u8>,
+    },
     /// Keeps the first `kept_bytes` of the file, and writes the rest of `bytes`.
     WriteTxnIndex {
         base: Offset,
@@ -164,7 +169,9 @@ impl Step {
             Step::ReplaceIndexes { base, .. }
             | Step::ExtendIndexes { base, .. }
             | Step::TrimIndexes { base, .. } => Some(FileName::live(*base, FileKind::Index)),
-            Step::WriteTxnIndex { base, .. } => Some(FileName::live(*base, FileKind::TxnIndex)),
+            Step::ReplaceTxnIndex { base, .. } | Step::WriteTxnIndex { base, .. } => {
+                Some(FileName::live(*base, FileKind::TxnIndex))
+            }
             Step::WriteSnapshot { offset, .. } => Some(FileName::live(*offset, FileKind::Snapshot)),
             Step::Sync(files) => files.first().filter(|_| files.len() == 1).cloned(),
             Step::RemoveLater(_) | Step::SyncDirectory | Step::SyncParent => None,
@@ -179,6 +186,7 @@ impl Step {
             | Step::MarkMissing { .. }
             | Step::SwapIn { .. }
             | Step::ReplaceIndexes { .. }
+            | Step::ReplaceTxnIndex { .. }
             | Step::WriteTxnIndex { .. }
             | Step::WriteSnapshot { .. }
             | Step::ReportCorrupt(_) => true,
@@ -254,7 +262,9 @@ impl fmt::Display for Step {
                 let added = bytes.len() / ENTRY_BYTES - kept;
                 write!(f, "rebuild {subject} with {kept} old and {added} new entries")
             }
-            Step::WriteSnapshot { .. } => write!(f, "rebuild {subject}"),
+            Step::ReplaceTxnIndex { .. } | Step::WriteSnapshot { .. } => {
+                write!(f, "rebuild {subject}")
+            }
             Step::ReportCorrupt(_) => write!(f, "replace {subject}, which the records contradict"),
             Step::Sync(files) => write!(f, "sync {}", listed(files)),
             Step::SyncDirectory => f.write_str("sync the directory"),

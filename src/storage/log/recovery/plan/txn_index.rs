@@ -126,7 +126,7 @@ impl Assessment {
         let Assessment { segment, stored, mut entries, trust } = self;
         let file = FileName::live(segment.base, FileKind::TxnIndex);
         let mut steps = Vec::new();
-        let mut kept_bytes = entries.len() * ENTRY_BYTES;
+        let mut kept_bytes = Some(entries.len() * ENTRY_BYTES);
 
         // After a compaction the file knows more than the batches. That only excuses a difference
         // if nothing else speaks against the file.
@@ -140,7 +140,7 @@ impl Assessment {
                     steps.push(Step::ReportCorrupt(file.clone()));
                 }
                 entries = derived;
-                kept_bytes = 0;
+                kept_bytes = None;
             }
             (Derived::Damaged, Trust::Wrong) => return TxnIndexPlan::Unknown,
             (Derived::NotRead | Derived::Entries(_) | Derived::Damaged, _) => {}
@@ -153,14 +153,21 @@ impl Assessment {
 
         let bytes = txn_index::encode(&entries);
         let is_stored = matches!(&stored, Stored::Contents(stored) if *stored == bytes);
-        if kept_bytes < bytes.len() || !is_stored {
-            let base = segment.base;
-            steps.push(Step::WriteTxnIndex { base, bytes: bytes.clone(), kept_bytes });
-            steps.extend([Step::Sync(vec![file]), Step::SyncDirectory]);
-        } else if segment.is_replayed() && known.syncer == Syncer::Log {
+        let base = segment.base;
+        let syncs = [Step::Sync(vec![file]), Step::SyncDirectory];
+
+        match kept_bytes {
+            // The next start does not replay these entries. A kill in the middle of a write in place
+            // would leave it a well-formed file that lacks some, or one that nobody ever syncs.
+            None => steps.push(Step::ReplaceTxnIndex { base, bytes: bytes.clone() }),
+            Some(kept_bytes) if kept_bytes < bytes.len() || !is_stored => {
+                steps.push(Step::WriteTxnIndex { base, bytes: bytes.clone(), kept_bytes });
+                steps.extend(syncs);
+            }
             // The last process cut the file, and was killed before its sync. A power loss would bring
             // the entry back, and hide the records of a transaction that commits later.
-            steps.extend([Step::Sync(vec![file]), Step::SyncDirectory]);
+            Some(_) if segment.is_replayed() && known.syncer == Syncer::Log => steps.extend(syncs),
+            Some(_) => {}
         }
         TxnIndexPlan::Present { bytes, steps }
     }
