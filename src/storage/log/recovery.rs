@@ -2,8 +2,8 @@
 //! crash it reads everything after the recovery point.
 //!
 //! An opening has several rounds, because what one changes is what the next one reads: the names in
-//! the directory, the end of the log, the closed segments, its start, the producers, and the
-//! transaction indexes. `opening` leads through them, and each has the same three parts.
+//! the directory, the end of the log, its start, the producers, the transaction indexes, and the
+//! missing sparse indexes. `opening` leads through them, and each has the same three parts.
 //!
 //! | Part | Does | Files |
 //! |---|---|---|

@@ -427,6 +427,21 @@ impl<E: Env> Segments<E> {
     }
 }
 
+/// The last round of recovery.
+impl<E: Env> Segments<E> {
+    pub(super) fn set_found_bytes(&mut self, base: Offset, bytes: u64) {
+        self.closed_mut(base).expect("recovery has listed the segment").found_bytes = Some(bytes);
+    }
+
+    pub(super) fn on_active_index_written(&mut self) {
+        self.active.on_index_written();
+    }
+
+    pub(super) fn set_unwritten_indexes(&mut self, indexes: Arc<UnwrittenIndexes>) {
+        self.unwritten_indexes = indexes;
+    }
+}
+
 /// Deletions, replacements and truncations.
 impl<E: Env> Segments<E> {
     /// To be called when the segments before `base` were deleted.

@@ -70,10 +70,6 @@ impl Cut {
             .filter(|evidence| shortens && evidence.position < evidence.file_bytes)
     }
 
-    pub fn shortens_closed_segment(&self) -> bool {
-        matches!(self.reason, Reason::FailedWrite { .. })
-    }
-
     /// The rule: what goes was never durable, was deleted or replaced, or is reported as damage.
     pub fn is_justified(&self, known: &Known) -> bool {
         let Some(Evidence { end, .. }) = self.evidence else {

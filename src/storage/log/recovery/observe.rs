@@ -141,7 +141,8 @@ pub async fn closed_segment<E: Env>(
     place: &Place<'_, E>,
     known: &Known,
     need: Need,
-    (base, files): (Offset, SegmentFiles),
+    base: Offset,
+    files: SegmentFiles,
     next: Offset,
 ) -> io::Result<LoadedSegment> {
     let loaded = match need {

@@ -71,10 +71,12 @@ pub enum Failure {
 struct SettledEnd<F> {
     last: LoadedSegment,
     reading: Reading,
-    /// So many of the oldest segments were not read.
-    unread_count: usize,
+    /// The segments below this offset were not read.
+    unread_end: Offset,
     /// The next checkpoint syncs these before the recovery point rises.
     index_files: Vec<F>,
+    /// See `plan::closed::take_late_steps`.
+    late_steps: Vec<Step>,
 }
 
 impl From<io::Error> for Failure {
@@ -134,14 +136,18 @@ impl<'a, E: Env> Opening<'a, E> {
         }
 
         let recorded = observe::checksums(&self.place, &files).await?;
-        let (end, epochs) = self.settle_end(&mut files, &recorded).await?;
+        let (mut end, epochs) = self.settle_end(&mut files, &recorded).await?;
         if let Some(steps) = plan::start::below_start(&self.known, &files, &end.last) {
             return self.begin_empty(&steps).await;
         }
 
-        self.settle_closed(&files, end.unread_count).await?;
         let start = self.settle_start(&mut files, &epochs.epochs).await?;
-        self.assemble(&files, &recorded, start, end, epochs).await
+        let unread_end = end.unread_end;
+        let late_steps = std::mem::take(&mut end.late_steps);
+        let mut log = self.assemble(&files, &recorded, start, end, epochs).await?;
+
+        self.settle_indexes(&mut log.segments, &files, unread_end, &late_steps).await?;
+        Ok(log)
     }
 
     /// Creates an empty log in the place of whatever the directory has.
@@ -249,14 +255,16 @@ impl<'a, E: Env> Opening<'a, E> {
                 observe::tail(&self.place, newest, newest_files, limit).await?
             };
 
-            if let Some(steps) = plan::end::after_tail(&self.known, &tail, newest_files) {
+            if let Some(mut steps) = plan::end::after_tail(&self.known, &tail, newest_files) {
                 self.report.rebuilt_indexes.extend(tail.index.has_pending().then_some(newest));
+                let late_steps = plan::closed::take_late_steps(&mut steps, files);
                 let outcome = self.carry_out(&steps).await?;
                 let end = SettledEnd {
-                    last: self.settled(tail, &outcome),
+                    last: self.settled(tail, &steps, &outcome),
                     reading: Reading::Tail,
-                    unread_count: closed.len(),
+                    unread_end: newest,
                     index_files: Vec::new(),
+                    late_steps,
                 };
                 return Ok((end, epochs));
             }
@@ -272,8 +280,7 @@ impl<'a, E: Env> Opening<'a, E> {
         all: &[Offset],
         epochs: &mut LeaderEpochs,
     ) -> Result<SettledEnd<FileOf<E>>, Failure> {
-        let unread_count = plan::end::unscanned_count(&self.known, all);
-        let bases = &all[unread_count..];
+        let bases = &all[plan::end::unscanned_count(&self.known, all)..];
         self.carry_out(&plan::end::before_scan(&self.known, bases)).await?;
 
         epochs.truncate_end(self.known.recovery_point);
@@ -283,7 +290,7 @@ impl<'a, E: Env> Opening<'a, E> {
             *epochs = learned;
         }
 
-        let steps = loop {
+        let mut steps = loop {
             match plan::end::after_scan(&self.known, &scan) {
                 Verdict::Open(steps) => break steps,
                 Verdict::Refuse(damage) => return Err(Failure::Damaged(damage)),
@@ -292,6 +299,7 @@ impl<'a, E: Env> Opening<'a, E> {
                 }
             }
         };
+        let late_steps = plan::closed::take_late_steps(&mut steps, files);
         let outcome = self.carry_out(&steps).await?;
 
         for segment in &scan.segments {
@@ -301,36 +309,71 @@ impl<'a, E: Env> Opening<'a, E> {
         files.segments.retain(|base, _| *base <= scan.last().base);
 
         let last = scan.segments.pop().expect("a scan has a segment");
-        let last = self.settled(last, &outcome);
+        let last = self.settled(last, &steps, &outcome);
         let indexes = outcome.written.into_iter().filter(|(name, _)| !name.has_live_records());
         let index_files = indexes.map(|(_, file)| file).collect();
-        Ok(SettledEnd { last, reading: Reading::Scan, unread_count, index_files })
+        Ok(SettledEnd {
+            last,
+            reading: Reading::Scan,
+            unread_end: bases[0],
+            index_files,
+            late_steps,
+        })
     }
 
-    /// The newest segment as the steps of `plan::end` have left it.
-    fn settled(&self, mut last: LoadedSegment, outcome: &Outcome<FileOf<E>>) -> LoadedSegment {
-        let had_room = !outcome.without_room.contains(&FileName::live(last.base, FileKind::Index));
-        if had_room && self.mode != Mode::Preview {
+    /// The newest segment as `steps` have left it.
+    fn settled(
+        &self,
+        mut last: LoadedSegment,
+        steps: &[Step],
+        outcome: &Outcome<FileOf<E>>,
+    ) -> LoadedSegment {
+        if self.has_written_indexes(last.base, steps, outcome) {
             last.index.on_written();
         }
 
         LoadedSegment { file_bytes: last.size, flaw: None, ..last }
     }
 
-    /// Takes one segment at a time, because the indexes of all may not fit into memory.
-    async fn settle_closed(&mut self, files: &LogFiles, count: usize) -> Result<(), Failure> {
+    fn has_written_indexes(
+        &self,
+        base: Offset,
+        steps: &[Step],
+        outcome: &Outcome<FileOf<E>>,
+    ) -> bool {
+        self.mode != Mode::Preview
+            && steps.iter().any(|step| step.writes_indexes_of(base))
+            && !outcome.without_room.contains(&FileName::live(base, FileKind::Index))
+    }
+
+    /// Takes one closed segment at a time, because the indexes of all may not fit into memory.
+    async fn settle_indexes(
+        &mut self,
+        segments: &mut Segments<E>,
+        files: &LogFiles,
+        unread_end: Offset,
+        late_steps: &[Step],
+    ) -> Result<(), Failure> {
         let next_bases = files.segments.keys().skip(1);
-        for ((&base, &found), &next) in files.segments.iter().zip(next_bases).take(count) {
+        for ((&base, &found), &next) in files.segments.range(..unread_end).zip(next_bases) {
             let Some(need) = plan::closed::need(&self.known, found, next) else { continue };
             let segment =
-                observe::closed_segment(&self.place, &self.known, need, (base, found), next)
-                    .await?;
+                observe::closed_segment(&self.place, &self.known, need, base, found, next).await?;
 
             let steps = plan::closed::plan(&self.known, need, &segment, next);
-            self.carry_out(&steps).await?;
-            self.report.rebuilt_indexes.extend((!steps.is_empty()).then_some(base));
+            if !steps.is_empty() {
+                self.carry_out(&steps).await?;
+                segments.set_found_bytes(base, segment.size);
+                self.report.rebuilt_indexes.push(base);
+            }
         }
 
+        let outcome = self.carry_out(late_steps).await?;
+        if self.has_written_indexes(segments.active().base(), late_steps, &outcome) {
+            segments.on_active_index_written();
+        }
+
+        segments.set_unwritten_indexes(self.report.unwritten_indexes.clone());
         self.report.rebuilt_indexes.sort_unstable();
         Ok(())
     }

@@ -211,6 +211,11 @@ impl<'a, E: Env> Replay<'a, E> {
                     self.restored.producers.on_data_batch(&batch);
                 }
             }
+
+            // Bytes may follow the last batch of a closed segment, until a later round cuts them.
+            if batch.next_offset() >= part.end {
+                return Ok(());
+            }
             scanner.skip(&batch);
         }
     }

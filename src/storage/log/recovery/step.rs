@@ -205,13 +205,13 @@ impl Step {
         }
     }
 
+    pub fn writes_indexes_of(&self, segment: Offset) -> bool {
+        matches!(self, Step::ReplaceIndexes { base, .. } | Step::ExtendIndexes { base, .. } if *base == segment)
+    }
+
     /// Whether later observations are only right once the step is executed.
     pub fn changes_what_is_read(&self) -> bool {
-        match self {
-            Step::Cut(cut) => cut.shortens_closed_segment(),
-            Step::MarkMissing { .. } | Step::SwapIn { .. } => true,
-            _ => false,
-        }
+        matches!(self, Step::MarkMissing { .. } | Step::SwapIn { .. })
     }
 }
 

@@ -106,10 +106,7 @@ async fn describe_log(recovered: &RecoveredLog<MemoryEnv>, text: &mut String) {
     .unwrap();
     assert_eq!((report.start, report.end), (log.start(), log.end()));
 
-    let aborted = match log.aborted_txns(log.start(), log.end()).await {
-        Ok(all) => Vec::from_iter(all.iter().map(|txn| format!("{}..={}", txn.first, txn.last))),
-        Err(error) => vec![error.to_string()],
-    };
+    let aborted = aborted_txns(log).await;
     let producers = Vec::from_iter(log.producers().iter().map(|(id, _)| id.0));
     let facts = [
         ("scanned bytes", report.scanned_bytes.to_string()),
@@ -121,7 +118,7 @@ async fn describe_log(recovered: &RecoveredLog<MemoryEnv>, text: &mut String) {
         ("indexes only in memory", log.has_unwritten_indexes().to_string()),
         ("pending index entries", log.segments.active().index().pending_count().to_string()),
         ("producers", format!("{producers:?}")),
-        ("aborted", format!("[{}]", aborted.join(", "))),
+        ("aborts at", format!("[{}]", aborted.join(", "))),
         ("snapshots", format!("{:?}", offsets(log.pending_checkpoint.snapshots()))),
         ("needs a flush", log.is_dirty().to_string()),
         ("needs a checkpoint", log.pending_checkpoint.has_changes().to_string()),
@@ -131,6 +128,14 @@ async fn describe_log(recovered: &RecoveredLog<MemoryEnv>, text: &mut String) {
     let shown = Vec::from_iter(shown.map(|(name, value)| format!("{name} {value}")));
     if !shown.is_empty() {
         writeln!(text, "=> {}", shown.join("; ").replace(" true", "")).unwrap();
+    }
+}
+
+/// The markers of the aborted transactions. A rebuilt index may name later first offsets.
+async fn aborted_txns(log: &Log<MemoryEnv>) -> Vec<String> {
+    match log.aborted_txns(log.start(), log.end()).await {
+        Ok(all) => Vec::from_iter(all.iter().map(|txn| txn.last.to_string())),
+        Err(error) => vec![error.to_string()],
     }
 }
 
@@ -234,7 +239,11 @@ async fn a_crash_or_a_failure_at_each_call_of_each_script_costs_no_record() {
         let opened = run(&script, &undisturbed, Mode::Execute).await.opened.unwrap();
 
         // Damage and an interruption are two faults. The log may then be refused, with all its records.
-        let opens = opened.is_ok_and(|recovered| recovered.corrupt_segments.is_empty());
+        let opens = opened.as_ref().is_ok_and(|recovered| recovered.corrupt_segments.is_empty());
+        let aborted = match &opened {
+            Ok(recovered) => Some(aborted_txns(&recovered.log).await),
+            Err(_) => None,
+        };
         let kept = intact_batches(&undisturbed);
 
         // A start removes the mark of a clean stop before it changes a log.
@@ -250,6 +259,9 @@ async fn a_crash_or_a_failure_at_each_call_of_each_script_costs_no_record() {
                 assert_eq!(intact_batches(&disk), kept, "call {failing}\n{input}");
                 if let Ok(RecoveredLog { log, .. }) = opened {
                     assert!(log.end() >= script.state.checkpoints.durable_end, "{input}");
+                    if let Some(aborted) = &aborted {
+                        assert_eq!(aborted_txns(&log).await, *aborted, "call {failing}\n{input}");
+                    }
                 }
             }
         }

@@ -1,8 +1,9 @@
-//! Decides on the sparse indexes of the closed segments that no scan has read.
+//! Decides on the sparse indexes of the closed segments that no scan has read, and on
+//! when missing indexes are written.
 
 use super::end::cut_failed_write;
 use super::sync;
-use crate::log::recovery::facts::{Known, LastStop, LoadedSegment, SegmentFiles};
+use crate::log::recovery::facts::{Known, LastStop, LoadedSegment, LogFiles, SegmentFiles};
 use crate::log::recovery::step::{FileName, Role, Step};
 use crate::types::Offset;
 
@@ -50,4 +51,17 @@ pub fn plan(known: &Known, need: Need, segment: &LoadedSegment, next: Offset) ->
         steps.extend(sync(known, FileName::sparse_indexes(base).into()));
     }
     steps
+}
+
+/// Takes those steps out of `steps` that must wait until the transaction indexes are right.
+///
+/// An operator removes `*index`, and a start rebuilds the sparse indexes, and is killed. The next
+/// start would take the missing transaction index for that of a segment without aborts, and show
+/// aborted records as committed. So missing sparse indexes are written last.
+pub fn take_late_steps(steps: &mut Vec<Step>, files: &LogFiles) -> Vec<Step> {
+    let is_late = |step: &mut Step| match step {
+        Step::ReplaceIndexes { base, .. } => !files.segments[base].has_indexes(),
+        _ => false,
+    };
+    steps.extract_if(.., is_late).collect()
 }

@@ -2,7 +2,7 @@
 //!
 //! | Line | Means |
 //! |---|---|
-//! | `clean stop`, `synced by owner`, `metadata log`, `compacted`, `full disk` | Otherwise a partition has crashed |
+//! | `clean stop`, `synced by owner`, `metadata log`, `compacted`, `full disk`, `no room once` | Otherwise a partition has crashed |
 //! | `recovery point 4` | Also the durable end of a partition, and its synced end |
 //! | `durable end 4`, `synced end 6`, `log start 2`, `cleaned end 4`, `epoch max 3` | The other checkpoints |
 //! | `start is uncommitted`, `begin anew` | The latter is `Log::create_anew` |
@@ -44,6 +44,8 @@ pub struct Script {
     pub state: KnownState,
     pub is_replaced: bool,
     is_full: bool,
+    /// So many of the first calls that need room find none.
+    shortage: u64,
     files: MemoryDisk,
     producers: ProducerStates,
     epochs: LeaderEpochs,
@@ -70,6 +72,7 @@ impl Script {
             state: KnownState::default(),
             is_replaced: false,
             is_full: false,
+            shortage: 0,
             files: MemoryDisk::default(),
             producers: ProducerStates::default(),
             epochs: LeaderEpochs::default(),
@@ -88,6 +91,7 @@ impl Script {
     pub fn disk(&self) -> MemoryDisk {
         let disk = self.files.copy();
         disk.set_space(self.is_full.then_some(0));
+        disk.set_shortage(0, self.shortage);
         disk
     }
 
@@ -99,6 +103,7 @@ impl Script {
             ["metadata", "log"] => self.topic_id = TopicId::METADATA,
             ["compacted"] => self.config.cleanup_compact = true,
             ["full", "disk"] => self.is_full = true,
+            ["no", "room", "once"] => self.shortage = 1,
             ["begin", "anew"] => self.is_replaced = true,
             ["start", "is", "uncommitted"] => known.is_start_uncommitted = true,
             ["recovery", "point", at] => {
