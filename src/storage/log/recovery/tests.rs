@@ -1,26 +1,28 @@
 //! The hard cases of recovery as scripts, in the `.txt` files of `tests/`.
 //!
 //! A case has a comment that says why its plan is right, the lines of `script` that make a directory,
-//! a line `----`, and then every step of the opening and its result. `UPDATE_EXPECT=1 cargo test -p
+//! a line `----`, and then every step of the opening, its result, its cost, and the bytes of each
+//! changed file. `UPDATE_EXPECT=1 cargo test -p
 //! ottla-storage recovery::` writes that last part again. Accept a change only if you can explain it.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
 use ottla_os::TokioEnv;
-use ottla_testkit::memory::{Call, MemoryDisk, MemoryEnv};
+use ottla_testkit::memory::{Call, MemoryDisk, MemoryEnv, settle};
 
 use self::script::{DIR, Script};
 use super::facts::Known;
 use super::opening::{Failure, Mode, Opening};
-use super::{OpenError, Place, RecoveredLog, explain};
+use super::{KnownState, OpenError, Place, RecoveredLog, explain};
 use crate::env::Env;
 use crate::log::Log;
 use crate::log::segment::{FileKind, parse_name};
+use crate::log::write_error::is_too_many_open_files;
 use crate::protocol::records::batch::Batch;
 use crate::types::Offset;
 
@@ -80,14 +82,46 @@ async fn run(script: &Script, disk: &MemoryDisk, mode: Mode) -> Run {
 }
 
 async fn describe(script: &Script) -> String {
-    let Run { steps, opened } = run(script, &script.disk(), Mode::ExecuteAndDescribe).await;
-    let mut text = String::from_iter(steps.iter().map(|step| format!("{step}\n")));
+    let disk = script.disk();
+    let calls = Arc::new(Mutex::new(Vec::new()));
+    let hooks_calls = calls.clone();
+    disk.set_hook(move |_, call| {
+        hooks_calls.lock().unwrap().push(call);
+        Ok(())
+    });
 
+    let Run { steps, opened } = run(script, &disk, Mode::ExecuteAndDescribe).await;
+    let bytes_read = disk.bytes_read();
+    let count = |kind: Call| calls.lock().unwrap().iter().filter(|call| **call == kind).count();
+    let cost = format!(
+        "{} writes, {} syncs, {bytes_read} bytes read",
+        count(Call::Write),
+        count(Call::Sync)
+    );
+
+    let mut text = String::from_iter(steps.iter().map(|step| format!("{step}\n")));
     match opened.unwrap() {
         Ok(recovered) => describe_log(&recovered, &mut text).await,
         Err(error) => writeln!(text, "=> refused: {error}").unwrap(),
     }
+
+    // Some files are removed by a task.
+    settle().await;
+    writeln!(text, "=> {cost}{}", changed_files(&script.disk(), &disk)).unwrap();
     without_leading_zeros(&text)
+}
+
+fn changed_files(before: &MemoryDisk, after: &MemoryDisk) -> String {
+    let mut changes = String::new();
+    for path in BTreeSet::from_iter(before.paths().into_iter().chain(after.paths())) {
+        let name = path.file_name().unwrap_or_default().display();
+        match (before.contents(&path), after.contents(&path)) {
+            (old, new) if old == new => {}
+            (_, None) => write!(changes, "; {name} is gone").unwrap(),
+            (_, Some(new)) => write!(changes, "; {name} has {}", new.len()).unwrap(),
+        }
+    }
+    changes
 }
 
 async fn describe_log(recovered: &RecoveredLog<MemoryEnv>, text: &mut String) {
@@ -120,6 +154,7 @@ async fn describe_log(recovered: &RecoveredLog<MemoryEnv>, text: &mut String) {
         ("producers", format!("{producers:?}")),
         ("aborts at", format!("[{}]", aborted.join(", "))),
         ("snapshots", format!("{:?}", offsets(log.pending_checkpoint.snapshots()))),
+        ("replayed bytes", log.pending_checkpoint.bytes_since_snapshot().to_string()),
         ("needs a flush", log.is_dirty().to_string()),
         ("needs a checkpoint", log.pending_checkpoint.has_changes().to_string()),
     ];
@@ -213,21 +248,25 @@ async fn interrupted(script: &Script, failing: usize) -> Option<Vec<MemoryDisk>>
     let left = Arc::new(Mutex::new(Vec::new()));
     let disk = script.disk();
     let hooks_left = left.clone();
+    let failed = Arc::new(OnceLock::new());
+    let hooks_failed = failed.clone();
     let mut calls = 0..;
-    disk.set_hook(move |disk, _| {
+    disk.set_hook(move |disk, call| {
         if calls.next() != Some(failing) {
             return Ok(());
         }
+        hooks_failed.set(call).unwrap();
         hooks_left.lock().unwrap().extend((0..LOSSES_PER_CALL).map(|loss| lose_power(disk, loss)));
         Err(io::Error::other("the call fails"))
     });
-    run(script, &disk, Mode::Execute).await;
+    let opened = run(script, &disk, Mode::Execute).await.opened.unwrap();
     disk.set_hook(|_, _| Ok(()));
 
+    // Only a derived file that cannot be read, and a removal by a task, may fail unnoticed.
+    let call = *failed.get()?;
+    assert!(opened.is_err() || [Call::Read, Call::Remove].contains(&call), "call {failing}");
+
     let mut left = std::mem::take(&mut *left.lock().unwrap());
-    if left.is_empty() {
-        return None;
-    }
     left.extend([lose_power(&disk, LOSSES_PER_CALL), disk]);
     Some(left)
 }
@@ -244,7 +283,16 @@ async fn a_crash_or_a_failure_at_each_call_of_each_script_costs_no_record() {
             Ok(recovered) => Some(aborted_txns(&recovered.log).await),
             Err(_) => None,
         };
-        let kept = intact_batches(&undisturbed);
+
+        // Without the mark of a clean stop, only the checkpoints say what was durable.
+        let KnownState { checkpoints, synced_end, .. } = script.state;
+        let durable_end = checkpoints.durable_end.max(synced_end);
+        let needed = |disk: &MemoryDisk| {
+            let mut batches = intact_batches(disk);
+            batches.retain(|(end, _)| !checkpoints.clean_shutdown || *end <= durable_end);
+            batches
+        };
+        let kept = needed(&undisturbed);
 
         // A start removes the mark of a clean stop before it changes a log.
         let mut again = script.clone();
@@ -256,7 +304,7 @@ async fn a_crash_or_a_failure_at_each_call_of_each_script_costs_no_record() {
                 let opened = run(&again, &disk, Mode::Execute).await.opened.unwrap();
 
                 assert!(opened.is_ok() || !opens, "call {failing}: {:?}\n{input}", opened.err());
-                assert_eq!(intact_batches(&disk), kept, "call {failing}\n{input}");
+                assert_eq!(needed(&disk), kept, "call {failing}\n{input}");
                 if let Ok(RecoveredLog { log, .. }) = opened {
                     assert!(log.end() >= script.state.checkpoints.durable_end, "{input}");
                     if let Some(aborted) = &aborted {
@@ -283,6 +331,34 @@ async fn a_cut_whose_sync_has_failed_is_made_again_by_the_next_start() {
 
     let again = run(&script, &disk, Mode::Execute).await.opened.unwrap().unwrap();
     assert_eq!(again.report.truncated_bytes, 1);
+}
+
+#[tokio::test]
+async fn a_file_that_no_batch_can_replace_must_be_readable() {
+    let script =
+        Script::parse("clean stop; log start 2; recovery point 4; segment 2: 2..4/producer7");
+
+    for name in ["2.snapshot", "partition.metadata"] {
+        let disk = script.disk();
+        disk.add_bad_sector(&script::path(name), 0..1);
+
+        let opened = run(&script, &disk, Mode::Execute).await.opened.unwrap();
+        assert!(
+            matches!(&opened, Err(OpenError::Io { error, .. }) if error.to_string().contains(name))
+        );
+        assert_eq!(disk.paths(), script.disk().paths());
+    }
+}
+
+#[tokio::test]
+async fn a_lack_of_descriptors_keeps_its_error_number_and_removes_nothing() {
+    let script = Script::parse("recovery point 4; segment 0: 0..2/producer7 2..4; snapshot 4");
+    let disk = script.disk();
+    disk.set_open_files_max(Some(0));
+
+    let opened = run(&script, &disk, Mode::Execute).await.opened.unwrap();
+    assert!(matches!(opened, Err(OpenError::Io { error, .. }) if is_too_many_open_files(&error)));
+    assert_eq!(disk.paths(), script.disk().paths());
 }
 
 #[tokio::test]

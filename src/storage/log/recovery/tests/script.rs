@@ -8,10 +8,11 @@
 //! | `start is uncommitted`, `begin anew` | The latter is `Log::create_anew` |
 //! | `segment 0: 0..2 2..4/epoch1` | The batches, with right indexes, epochs, and the snapshot of the roll. `segment 0.swap:` gives all files that ending |
 //! | `/txn7`, `/abort7`, `/commit7`, `/producer7` | The batch is of producer 7 |
+//! | `/time5` | Its records have that timestamp. Otherwise each is later than the one before |
 //! | `/torn`, `/corrupt`, `/at9`, `/format1` | It has half its bytes, a wrong checksum, the base offset 9, or the old format |
 //! | `snapshot 4` | Has the producers after the segments so far |
 //! | `epochs 0@0 1@4`, `checksums` | Replaces the file of the epochs; records the checksums of the files so far |
-//! | `write NAME`, `remove NAME`, `rename FROM TO`, `flip NAME BYTE`, `shorten NAME BYTES` | Change files |
+//! | `write NAME`, `remove NAME`, `rename FROM TO`, `copy FROM TO`, `flip NAME BYTE`, `shorten NAME BYTES` | Change files |
 
 use std::path::{Path, PathBuf};
 
@@ -145,6 +146,7 @@ impl Script {
             ["remove", name] => self.files.remove(&path(name)).unwrap(),
             ["rename", from, to] => self.files.rename(&path(from), &path(to)).unwrap(),
             ["flip", name, at] => self.files.flip_bit(&path(name), at.parse().unwrap()),
+            ["copy", from, to] => self.put(to, self.files.contents(&path(from)).unwrap()),
             ["shorten", name, bytes] => {
                 let contents = self.files.contents(&path(name)).unwrap();
                 self.put(name, &contents[..bytes.parse().unwrap()]);
@@ -223,7 +225,7 @@ impl Script {
         });
 
         for at in offset(first).0..offset(end).0 {
-            let timestamp_ms = 1000 + at;
+            let timestamp_ms = number_after(word, "time").unwrap_or(1000 + at);
             match marker {
                 Some((_, kind)) => {
                     builder.push_control(kind, timestamp_ms, Bytes::from(vec![0; 6]))
