@@ -95,7 +95,12 @@ impl CrashedCopy {
         let bases = disk.with_volume(|volume| image::segments(volume, Path::new(LOG_DIR)));
         let starts_at_segment = bases.first() == Some(&self.list.start);
         let is_closed = self.durable.checkpoints.clean_shutdown;
-        if is_closed && starts_at_segment && matches!(self.harm, Harm::Nothing) {
+
+        // A start must sync the directory before it removes what a failed removal has left.
+        let paths = disk.with_volume(|volume| files_below(volume, Path::new(LOG_DIR)));
+        let is_tidy = paths.iter().all(|path| path.extension().is_none_or(|end| end != "deleted"));
+
+        if is_closed && is_tidy && starts_at_segment && matches!(self.harm, Harm::Nothing) {
             for fault in [Fault::FailWrite, Fault::FailSync, Fault::FailSyncDir] {
                 disk.arm(fault, None, prng.fork(0));
             }
