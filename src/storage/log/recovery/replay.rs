@@ -185,8 +185,12 @@ impl<'a, E: Env> Replay<'a, E> {
             return Ok(());
         };
         let mut scanner = BatchScanner::new(file, start, size);
+        let mut is_at_end = false;
         loop {
             let batch = match scanner.header().await? {
+                // The rest of a failed write may follow the last batch, until a later round cuts it.
+                Step::Invalid(_) if is_at_end => return Ok(()),
+                Step::Batch(batch) if is_at_end && batch.base_offset() >= part.end => return Ok(()),
                 Step::Batch(batch) if batch.base_offset() < range.end => batch,
                 Step::Invalid(_) => {
                     return Err(ReadError::Damaged { base: part.base, at: scanner.at() });
@@ -211,11 +215,7 @@ impl<'a, E: Env> Replay<'a, E> {
                     self.restored.producers.on_data_batch(&batch);
                 }
             }
-
-            // Bytes may follow the last batch of a closed segment, until a later round cuts them.
-            if batch.next_offset() >= part.end {
-                return Ok(());
-            }
+            is_at_end = batch.next_offset() == part.end;
             scanner.skip(&batch);
         }
     }
