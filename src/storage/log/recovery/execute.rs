@@ -89,7 +89,7 @@ impl<E: Env> Executor<'_, E> {
                 let swap = FileName::OfSegment { stage: Stage::Swap, base, kind };
                 disk.rename(&place.path(&swap), &place.path(&FileName::live(base, kind)))
             }
-            Step::SetLengthAgain { base, bytes } => self.set_length_again(*base, *bytes),
+            Step::SetLengthAgain { file, bytes } => self.set_length_again(file, *bytes),
             Step::DropCache(base) => place.open(&FileName::records(*base))?.drop_cache(),
             Step::ReplaceIndexes { base, index } => self.replace_indexes(*base, index).await,
             Step::ExtendIndexes { base, index, role } => {
@@ -156,16 +156,15 @@ impl<E: Env> Executor<'_, E> {
         records.sync().await.inspect_err(|_| _ = records.set_len(position + 1))
     }
 
-    fn set_length_again(&mut self, base: Offset, bytes: u64) -> io::Result<()> {
-        let name = FileName::records(base);
-        let records = self.place.open(&name)?;
-        if records.len()? != bytes {
+    fn set_length_again(&mut self, name: &FileName, bytes: u64) -> io::Result<()> {
+        let file = self.place.open(name)?;
+        if file.len()? != bytes {
             return Err(second_look::disagreement(bytes));
         }
 
-        records.set_len(bytes + 1)?;
-        records.set_len(bytes)?;
-        self.outcome.written.insert(name, records);
+        file.set_len(bytes + 1)?;
+        file.set_len(bytes)?;
+        self.outcome.written.insert(name.clone(), file);
         Ok(())
     }
 

@@ -50,10 +50,10 @@ pub enum Step {
         base: Offset,
         kind: FileKind,
     },
-    /// Changes the length of a segment and sets it again, so that the next sync writes the length
+    /// Changes the length of a file and sets it again, so that the next sync writes the length
     /// even if an earlier one has failed.
     SetLengthAgain {
-        base: Offset,
+        file: FileName,
         bytes: u64,
     },
     /// Later reads of the segment come from the device.
@@ -160,11 +160,12 @@ impl Step {
         match self {
             Step::Cut(cut) => cut.evidence.as_ref().map(|evidence| evidence.file.clone()),
             Step::WriteTopicId => Some(FileName::topic_id()),
-            Step::Remove(file) | Step::ReportCorrupt(file) => Some(file.clone()),
+            Step::Remove(file) | Step::ReportCorrupt(file) | Step::SetLengthAgain { file, .. } => {
+                Some(file.clone())
+            }
             Step::SwapIn { base, kind } => Some(FileName::live(*base, *kind)),
             Step::CreateLog { start: base }
             | Step::MarkMissing { base, .. }
-            | Step::SetLengthAgain { base, .. }
             | Step::DropCache(base) => Some(FileName::records(*base)),
             Step::ReplaceIndexes { base, .. }
             | Step::ExtendIndexes { base, .. }

@@ -97,7 +97,10 @@ pub fn after_tail(known: &Known, tail: &LoadedSegment, files: SegmentFiles) -> O
         // The last process truncated, and was killed before its sync. The log looks whole, and this
         // replica reports its end. A power loss would then bring the removed records back.
         if may_be_cut_at_recovery_point(known) {
-            steps.push(Step::SetLengthAgain { base: tail.base, bytes: tail.size });
+            steps.push(Step::SetLengthAgain {
+                file: FileName::records(tail.base),
+                bytes: tail.size,
+            });
         }
         steps.extend([Step::Sync(vec![FileName::records(tail.base)]), Step::SyncDirectory]);
     }
@@ -242,8 +245,9 @@ fn make_lengths_durable(known: &Known, segments: &[LoadedSegment]) -> Vec<Step> 
     let mut steps = Vec::new();
     let mut files = Vec::new();
     for segment in segments.iter().filter(is_doubtful) {
-        steps.push(Step::SetLengthAgain { base: segment.base, bytes: segment.size });
-        files.push(FileName::records(segment.base));
+        let file = FileName::records(segment.base);
+        steps.push(Step::SetLengthAgain { file: file.clone(), bytes: segment.size });
+        files.push(file);
     }
 
     steps.extend(sync(known, files));

@@ -154,7 +154,7 @@ impl Assessment {
         let bytes = txn_index::encode(&entries);
         let is_stored = matches!(&stored, Stored::Contents(stored) if *stored == bytes);
         let base = segment.base;
-        let syncs = [Step::Sync(vec![file]), Step::SyncDirectory];
+        let syncs = [Step::Sync(vec![file.clone()]), Step::SyncDirectory];
 
         match kept_bytes {
             // The next start does not replay these entries. A kill in the middle of a write in place
@@ -164,9 +164,12 @@ impl Assessment {
                 steps.push(Step::WriteTxnIndex { base, bytes: bytes.clone(), kept_bytes });
                 steps.extend(syncs);
             }
-            // The last process cut the file, and was killed before its sync. A power loss would bring
+            // The last process cut the file, and its sync never came or failed. A power loss would bring
             // the entry back, and hide the records of a transaction that commits later.
-            Some(_) if segment.is_replayed() && known.syncer == Syncer::Log => steps.extend(syncs),
+            Some(_) if segment.is_replayed() && known.syncer == Syncer::Log => {
+                steps.push(Step::SetLengthAgain { file, bytes: bytes.len() as u64 });
+                steps.extend(syncs);
+            }
             Some(_) => {}
         }
         TxnIndexPlan::Present { bytes, steps }

@@ -94,7 +94,7 @@ async fn no_other_step_removes_records() {
 #[tokio::test]
 async fn no_other_step_shortens_records() {
     let script = Script::parse("segment 0: 0..2");
-    let step = Step::SetLengthAgain { base: Offset(0), bytes: 10 };
+    let step = Step::SetLengthAgain { file: FileName::records(Offset(0)), bytes: 10 };
 
     let error = execute_in(&script, step).await.unwrap_err();
     assert!(error.to_string().contains("two reads disagree"), "{error}");
