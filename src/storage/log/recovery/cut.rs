@@ -72,7 +72,7 @@ impl Cut {
 
     /// The rule: what goes was never durable, was deleted or replaced, or is reported as damage.
     pub fn is_justified(&self, known: &Known) -> bool {
-        let Some(Evidence { end, .. }) = self.evidence else {
+        let Some(Evidence { end, ref flaw, .. }) = self.evidence else {
             return self.reason == Reason::Requested;
         };
         let keeps_durable = !known.lacks_records(end, known.durable_end);
@@ -83,7 +83,8 @@ impl Cut {
             Reason::FailedWrite { next } => end == next && self.segments.is_empty(),
             Reason::BelowStart => end <= known.log_start,
             Reason::Replaced { base } => {
-                self.segments.iter().all(|old| *old == base || (base..end).contains(old))
+                let is_covered = |old: &Offset| *old == base || (base..end).contains(old);
+                flaw.is_none() && self.segments.iter().all(is_covered)
             }
             Reason::Requested => true,
         }

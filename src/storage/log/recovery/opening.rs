@@ -226,7 +226,7 @@ impl<'a, E: Env> Opening<'a, E> {
             swaps.push(observe::swap(&self.place, base).await?);
         }
 
-        let planned = plan::names::plan(&self.known, names, swaps);
+        let planned = plan::names::plan(&self.known, names, swaps).map_err(Failure::Damaged)?;
         self.carry_out(&planned.steps).await?;
         Ok(planned.files)
     }

@@ -6,7 +6,7 @@ use crate::log::checkpoint::LEADER_EPOCH_FILE;
 use crate::log::checksums::CHECKSUMS_FILE;
 use crate::log::deleted_files::DELETED_LOG_FILE;
 use crate::log::recovery::cut::{Cut, Evidence, Reason};
-use crate::log::recovery::facts::{Known, LogFiles, LogKind, SegmentFiles};
+use crate::log::recovery::facts::{Damage, Known, LogFiles, LogKind, SegmentFiles};
 use crate::log::recovery::step::{FileName, Stage, Step};
 use crate::log::segment::FileKind;
 use crate::types::Offset;
@@ -107,7 +107,7 @@ impl Names {
 }
 
 /// `swaps` are those that `Names::ready_swaps` has asked for.
-pub fn plan(known: &Known, names: Names, swaps: Vec<Swap>) -> NamesPlan {
+pub fn plan(known: &Known, names: Names, swaps: Vec<Swap>) -> Result<NamesPlan, Damage> {
     let found = names.files();
     let has_orphans = found.segments.values().any(|files| !files.log);
     let is_changing =
@@ -126,17 +126,17 @@ pub fn plan(known: &Known, names: Names, swaps: Vec<Swap>) -> NamesPlan {
         planner.settle_orphans(known, &found);
     }
     planner.remove_leftovers();
-    planner.swap_in(swaps);
+    planner.swap_in(swaps)?;
 
     if planner.steps.is_empty() {
-        return NamesPlan { steps: planner.steps, files: found };
+        return Ok(NamesPlan { steps: planner.steps, files: found });
     }
 
     // The indexes of a replacement are renamed even if its records were lost.
     for (base, _) in orphans(&planner.names.files()) {
         planner.remove_indexes(base);
     }
-    NamesPlan { files: planner.names.files(), steps: planner.steps }
+    Ok(NamesPlan { files: planner.names.files(), steps: planner.steps })
 }
 
 impl Planner {
@@ -196,13 +196,13 @@ impl Planner {
     }
 
     /// Completes a replacement in the order of `cleaner/replacement`.
-    fn swap_in(&mut self, swaps: Vec<Swap>) {
+    fn swap_in(&mut self, swaps: Vec<Swap>) -> Result<(), Damage> {
         if !self.names.has_stage(Stage::Swap) {
-            return;
+            return Ok(());
         }
 
         let bases = Vec::from_iter(swaps.iter().map(|swap| swap.base));
-        swaps.into_iter().for_each(|swap| self.remove_replaced(swap));
+        swaps.into_iter().try_for_each(|swap| self.remove_replaced(swap))?;
 
         if !bases.is_empty() {
             // Only the `.swap` file of the records says which segments are replaced. If a power loss
@@ -220,14 +220,27 @@ impl Planner {
             self.rename(base, kind);
         }
         self.steps.push(Step::SyncDirectory);
+        Ok(())
     }
 
-    fn remove_replaced(&mut self, Swap { base, evidence }: Swap) {
+    fn remove_replaced(&mut self, Swap { base, evidence }: Swap) -> Result<(), Damage> {
         let is_replaced = |&(old, kind): &(Offset, FileKind)| {
             kind == FileKind::Log && (old == base || (base..evidence.end).contains(&old))
         };
         let replaced = self.names.in_stage(Stage::Live).filter(is_replaced);
         let segments = Vec::from_iter(replaced.map(|(old, _)| old));
+
+        if segments.is_empty() {
+            return Ok(());
+        }
+
+        // The copy was synced before it got its ending, so a flaw is damage. The old segments may be
+        // the only ones with the records behind it.
+        if let Some(flaw) = &evidence.flaw {
+            let what = format!("{}, which is to replace it, is broken: {flaw}", evidence.file);
+            let Evidence { end: offset, position, .. } = evidence;
+            return Err(Damage { offset, segment: base, position, what });
+        }
 
         // A cut removes the indexes with the records.
         for &old in &segments {
@@ -236,10 +249,9 @@ impl Planner {
             }
         }
 
-        if !segments.is_empty() {
-            let cut = Cut { reason: Reason::Replaced { base }, evidence: Some(evidence), segments };
-            self.steps.push(Step::Cut(Box::new(cut)));
-        }
+        let cut = Cut { reason: Reason::Replaced { base }, evidence: Some(evidence), segments };
+        self.steps.push(Step::Cut(Box::new(cut)));
+        Ok(())
     }
 
     fn files_in(&self, stage: Stage, is_wanted: impl Fn(Offset) -> bool) -> Vec<FileName> {

@@ -52,6 +52,10 @@ fn each_reason_justifies_only_its_own_cuts() {
     let known = known("log start 2; recovery point 4; synced end 6");
     let failed_write = Reason::FailedWrite { next: Offset(3) };
     let replaced = Reason::Replaced { base: Offset(2) };
+    let whole = |reason, end, segments| Cut {
+        evidence: Some(Evidence { flaw: None, ..torn_at(end) }),
+        ..cut(reason, end, segments)
+    };
 
     for (cut, is_justified) in [
         (cut(Reason::Unsynced, 6, &[8]), true),
@@ -63,10 +67,11 @@ fn each_reason_justifies_only_its_own_cuts() {
         (cut(failed_write, 3, &[3]), false),
         (cut(Reason::BelowStart, 2, &[0]), true),
         (cut(Reason::BelowStart, 3, &[0]), false),
-        (cut(replaced, 5, &[2, 4]), true),
-        (cut(replaced, 2, &[2]), true),
-        (cut(replaced, 5, &[2, 5]), false),
-        (cut(replaced, 5, &[0, 2]), false),
+        (whole(replaced, 5, &[2, 4]), true),
+        (whole(replaced, 2, &[2]), true),
+        (whole(replaced, 5, &[2, 5]), false),
+        (whole(replaced, 5, &[0, 2]), false),
+        (cut(replaced, 5, &[2, 4]), false),
         (Cut { evidence: None, ..cut(Reason::Requested, 0, &[0]) }, true),
         (Cut { evidence: None, ..cut(Reason::Unsynced, 6, &[8]) }, false),
     ] {
