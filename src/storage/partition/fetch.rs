@@ -118,8 +118,9 @@ impl Partition {
     /// Plans a read and resolves it.
     pub async fn find_records(&self, params: &FetchParams) -> Result<FoundRecords, FetchError> {
         let mut found = self.look_up(params).await?;
-        if let Err(error) = &found
-            && Box::pin(self.repair_index_after(error)).await
+        let mut repaired = None;
+        while let Err(error) = &found
+            && Box::pin(self.repair_next_index(error, &mut repaired)).await
         {
             found = Box::pin(self.look_up(params)).await?;
         }

@@ -101,6 +101,17 @@ impl Partition {
         let _ = self.flusher.request_flush(self);
     }
 
+    /// As `repair_index_after`, for a read that may pass several wrong indexes. `repaired` is the
+    /// segment of the last one. A read meets them in order, so each is repaired at most once.
+    pub(super) async fn repair_next_index(
+        &self,
+        error: &ReadError,
+        repaired: &mut Option<Offset>,
+    ) -> bool {
+        let &ReadError::TxnIndex { base } = error else { return false };
+        repaired.replace(base) < Some(base) && self.repair_index_after(error).await
+    }
+
     /// Whether a read has failed because of an index that is right now, and can be retried.
     pub(super) async fn repair_index_after(&self, error: &ReadError) -> bool {
         let &ReadError::TxnIndex { base } = error else { return false };

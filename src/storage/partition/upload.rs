@@ -182,8 +182,9 @@ impl Partition {
     ) -> Result<Vec<AbortedTxn>, FetchError> {
         let read = || self.lock().log.aborted_txns(offsets.start, offsets.end);
         let mut aborted = read().await;
-        if let Err(error) = &aborted
-            && self.repair_index_after(error).await
+        let mut repaired = None;
+        while let Err(error) = &aborted
+            && self.repair_next_index(error, &mut repaired).await
         {
             aborted = read().await;
         }

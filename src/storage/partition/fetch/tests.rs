@@ -374,6 +374,23 @@ async fn retention_interrupts_the_cleaners_question_for_ages_and_fails_nothing()
 }
 
 #[tokio::test]
+async fn one_read_repairs_all_transaction_indexes_that_it_needs() {
+    let hosted = Hosted::with_segments(4).await;
+    hosted.elect(NodeId(1), 1);
+    for base in [0, 3, 6] {
+        hosted
+            .1
+            .disk()
+            .flip_bit(&Path::new(DIRECTORY).join(format!("t-0/{base:020}.txnindex")), 17);
+    }
+
+    let aborted = hosted.0.aborted_between(LeaderEpoch(1), Offset(0)..Offset(9)).await;
+
+    assert_eq!(aborted.unwrap().len(), 3);
+    assert!(hosted.0.lock().damage_reported.is_empty());
+}
+
+#[tokio::test]
 async fn a_log_with_a_reader_is_not_packed() {
     let Hosted(partition, _) = Hosted::with_segments(2).await;
     let mut buffer = [0; 1 << 12];
