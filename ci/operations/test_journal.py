@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import subprocess
 
 import brokers
@@ -137,6 +138,33 @@ def test_info_says_what_the_next_start_cuts_and_changes_nothing(node):
     (segment.parent.parent / ".kafka_cleanshutdown").unlink()
     os.truncate(segment, whole[segment] - 1)
     assert "is damaged" in next_start(node)["keyed-0"]["refusal"]
+
+
+def test_info_names_lost_and_foreign_logs_also_behind_a_torn_metadata_log(node):
+    node.stop()
+    node.start().kill()
+    lost, foreign = sorted(node.directory.glob("*/keyed-*"), key=lambda log: log.name)
+    metadata = next(node.directory.glob("*/__cluster_metadata-0"))
+
+    shutil.rmtree(lost)
+    shutil.copy(metadata / "partition.metadata", foreign)
+    with max(metadata.glob("*.log")).open("ab") as file:
+        file.write(bytes(4096))
+
+    logs = next_start(node)
+    assert logs[metadata.name]["steps"][0].startswith("cut 4096 bytes")
+    assert "there are no records" in logs[lost.name]["refusal"]
+    assert logs[foreign.name]["steps"][0].startswith("rename the log to end in -stray")
+
+
+def test_info_says_that_it_cannot_know_without_the_journal(node):
+    node.kill()
+    for file in node.data.glob("journal-*"):
+        file.unlink()
+
+    directories = [json.loads(line) for line in storage(node, "info", "--json").stdout.splitlines()]
+    [error] = [directory["next_start_error"] for directory in directories if directory["next_start_error"]]
+    assert "journal" in error
 
 
 def test_a_replay_refuses_a_running_node_and_a_missing_disk(node):

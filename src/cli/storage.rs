@@ -376,12 +376,11 @@ fn info(start: &StartupConfig, json: bool) -> Result<(), Failure> {
         problems.extend(inspection.obstacles.iter().map(ToString::to_string));
         has_run_kafka |= inspection.is_of_kafka;
 
-        let known = image.as_ref().unwrap_or(&empty);
-        let next_start = runtime
-            .block_on(next_start::inspect(&env, start, known, path, &properties))
-            .inspect_err(next_start::warn_unknown)
-            .unwrap_or_default();
-        next_starts.extend(next_start.as_ref().map(|logs| next_start::describe(path, logs)));
+        let inspecting = next_start::inspect(&env, start, image.as_ref().ok(), path, &properties);
+        let next_start = runtime.block_on(inspecting).inspect_err(next_start::warn_unknown);
+        if let Ok(Some(logs)) = &next_start {
+            next_starts.push(next_start::describe(path, logs));
+        }
 
         if json {
             let changed_defaults = if inspection.is_of_kafka { &defaults[..] } else { &[] };
@@ -392,7 +391,8 @@ fn info(start: &StartupConfig, json: bool) -> Result<(), Failure> {
                 "node_id": node_id.0,
                 "directory_id": directory_id.map(|id| id.to_string()),
                 "changed_defaults": changed_defaults,
-                "next_start": next_start,
+                "next_start": next_start.as_ref().ok(),
+                "next_start_error": next_start.as_ref().err().map(ToString::to_string),
             }))?;
         }
         let first = first.get_or_insert_with(|| properties.clone());

@@ -13,6 +13,17 @@ use super::segment::{self, Entry, Reader};
 /// The newest snapshot in `directory`, and the records behind it. The last of those may not be
 /// committed yet. An error is only for a message.
 pub fn read_image(directory: &Path) -> Result<MetadataImage, Box<dyn Error>> {
+    let (replay, outcome) = replay_log(directory)?;
+    outcome.map(|()| replay.into_image())
+}
+
+/// The metadata of all batches before the first one that cannot be read.
+pub fn read_image_up_to_break(directory: &Path) -> Result<MetadataImage, Box<dyn Error>> {
+    Ok(replay_log(directory)?.0.into_image())
+}
+
+/// Also returns why the replay has ended before the log, if it has.
+fn replay_log(directory: &Path) -> Outcome<(Replay, Outcome<()>)> {
     let mut files = segment::entries(directory)?;
     let snapshot_id = |path: &PathBuf| SnapshotId::parse(path.file_name()?.to_str()?);
     let newest = files.iter().filter_map(snapshot_id).max();
@@ -27,11 +38,11 @@ pub fn read_image(directory: &Path) -> Result<MetadataImage, Box<dyn Error>> {
     let begins_in_snapshot =
         |path: &PathBuf| segment::base_offset(path).is_some_and(|base| base <= replay.end().0);
     let first = files.iter().rposition(begins_in_snapshot).unwrap_or(0);
-    for path in &files[first..] {
-        replay_segment(&mut replay, path)?;
-    }
-    Ok(replay.into_image())
+    let outcome = files[first..].iter().try_for_each(|path| replay_segment(&mut replay, path));
+    Ok((replay, outcome))
 }
+
+type Outcome<T> = Result<T, Box<dyn Error>>;
 
 fn read_snapshot(directory: &Path, id: SnapshotId) -> Result<Replay, Box<dyn Error>> {
     let mut values = Vec::new();

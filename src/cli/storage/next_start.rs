@@ -1,46 +1,81 @@
 //! What `ottla storage info` says about a log directory after a crash: what the next start would
 //! cut or rebuild there.
 
+use std::fs::File;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use ottla_base::env::Env;
 use ottla_base::env::disk::Disk;
 use ottla_base::env::erased::DynEnv;
-use ottla_base::types::Offset;
+use ottla_base::types::{NodeId, Offset};
 use ottla_config::config::builder::StartupConfig;
 use ottla_controller::quorum::snapshot::SnapshotId;
 use ottla_metadata::image::MetadataImage;
-use ottla_storage::directory::error::DirectoryError;
+use ottla_storage::directory::error::{DirectoryError, io_error};
 use ottla_storage::directory::meta_properties::MetaProperties;
 use ottla_storage::directory::metadata_offset::MetadataOffsetFile;
-use ottla_storage::directory::name::METADATA_LOG;
-use ottla_storage::directory::preview::{self, LogPreview, Node};
+use ottla_storage::directory::name::{METADATA_LOG, TopicPartition};
+use ottla_storage::directory::preview::{self, LogPreview, Node, Replica};
 use ottla_storage::directory::startup::{self, Copies};
 use ottla_storage::partition::maintenance::log_config;
+use rustix::process::{Flock, FlockType, fcntl_getlk};
 
+use crate::log::metadata::read_image_up_to_break;
 use crate::output;
 
-/// `None` if the directory was closed cleanly, or is in use.
+/// `None` if the directory was closed cleanly, or is in use. `image` is `None` if the metadata log
+/// could not be read to its end.
 pub async fn inspect(
     env: &DynEnv,
     start: &StartupConfig,
-    image: &MetadataImage,
+    image: Option<&MetadataImage>,
     directory: &Path,
     properties: &MetaProperties,
 ) -> Result<Option<Vec<LogPreview>>, DirectoryError> {
-    let topic = |name: &str| {
-        let id = image.topic(name)?.id;
-        let expiration_ms = i64::from(start.config.producer_id_expiration_ms);
-        Some((id, log_config(&image.topic_options(name, &start.layers), expiration_ms, 0)))
-    };
+    let lock = preview::lock_path(directory);
+    if is_locked(&lock).map_err(io_error("look at", &lock))? {
+        return Ok(None);
+    }
 
+    // A crash may leave any bytes at the end of the metadata log, and a start goes on without them.
+    let metadata_dir = Path::new(start.config.metadata_dir());
+    let salvage = || read_image_up_to_break(&metadata_dir.join(METADATA_LOG)).ok();
+    let salvaged = image.is_none().then(salvage).flatten();
+    let image = image.or(salvaged.as_ref());
+
+    let directories = startup::paths(&start.config);
     let node = Node {
+        directories: &directories,
         copies: Copies::of(start),
-        metadata_snapshot_end: snapshot_end(env, Path::new(start.config.metadata_dir())),
-        metadata_committed_end: committed_end(env, &startup::paths(&start.config)).await,
-        topic: &topic,
+        metadata_snapshot_end: snapshot_end(env, metadata_dir),
+        metadata_committed_end: committed_end(env, &directories).await,
+        replica: &|name| {
+            image.map_or(Replica::MetadataUnreadable, |image| replica(start, image, name))
+        },
     };
     preview::preview(env, directory, properties, &node).await
+}
+
+/// Asks without taking the lock, which needs the right to write, and would make a start fail.
+fn is_locked(path: &Path) -> io::Result<bool> {
+    match File::open(path) {
+        Ok(file) => Ok(fcntl_getlk(&file, &Flock::from(FlockType::WriteLock))?.is_some()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+fn replica(start: &StartupConfig, image: &MetadataImage, name: &TopicPartition) -> Replica {
+    let Some(topic) = image.topic(&name.topic) else { return Replica::NotAssigned };
+    let node = NodeId(start.config.node_id);
+    if topic.partition(name.partition).is_none_or(|found| !found.replicas.contains(&node)) {
+        return Replica::NotAssigned;
+    }
+
+    let options = image.topic_options(&name.topic, &start.layers);
+    let expiration_ms = i64::from(start.config.producer_id_expiration_ms);
+    Replica::Assigned { topic_id: topic.id, config: log_config(&options, expiration_ms, 0) }
 }
 
 /// A directory that cannot be listed is reported by the other checks.
@@ -74,7 +109,7 @@ pub fn describe(directory: &Path, logs: &[LogPreview]) -> String {
     }
 
     let mut text = format!("{directory} was not closed cleanly. The next start would do this:\n");
-    for LogPreview { log, steps, depends_on_journal, refusal, unknown } in logs {
+    for LogPreview { log, steps, depends_on_journal, refusal, unknown, .. } in logs {
         let mut lines = Vec::new();
         if *depends_on_journal {
             lines.push("replay the journal, which may restore records".to_owned());

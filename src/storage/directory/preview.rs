@@ -1,15 +1,14 @@
 //! Says what the next start would cut or rebuild in a log directory that was not closed cleanly.
 //! It changes no file.
 
-use std::collections::BTreeMap;
-use std::io;
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde::Serialize;
 
 use super::error::{DirectoryError, io_error};
-use super::files::{DirectoryFiles, FoundLog, LOCK, StoredOffsets};
+use super::files::{DirectoryFiles, LOCK, StoredOffsets};
 use super::journal::replay::journaled_logs;
 use super::meta_properties::{Access, MetaProperties};
 use super::name::{LogState, METADATA_TOPIC, TopicPartition};
@@ -19,25 +18,35 @@ use super::startup::Copies;
 use crate::env::Env;
 use crate::env::disk::Disk;
 use crate::env::erased::DynEnv;
-use crate::log::recovery::{CheckpointState, KnownState, Preview, PreviewEnding};
+use crate::log::recovery::{CheckpointState, KnownState, OpenError, Preview, PreviewEnding};
 use crate::log::{Log, LogConfig};
 use crate::types::{DirectoryId, Offset, TopicId};
 
 /// What the files of the directory alone do not tell.
 pub struct Node<'a> {
+    pub directories: &'a [PathBuf],
     pub copies: Copies,
-    /// The end of the newest snapshot of the metadata, and the end that the node has seen committed.
+    /// The end of the newest snapshot of the metadata.
     pub metadata_snapshot_end: Offset,
+    /// How far the node has seen the metadata committed.
     pub metadata_committed_end: Offset,
-    /// The id and the options of a topic. `None` if the node's metadata lacks it.
-    pub topic: &'a (dyn Fn(&str) -> Option<(TopicId, LogConfig)> + Sync),
+    pub replica: &'a (dyn Fn(&TopicPartition) -> Replica + Sync),
+}
+
+/// What the node's metadata says of a log.
+pub enum Replica {
+    Assigned { topic_id: TopicId, config: LogConfig },
+    NotAssigned,
+    MetadataUnreadable,
 }
 
 /// A log of which a start would change something, or might.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub struct LogPreview {
     pub log: String,
     pub steps: Vec<String>,
+    /// One of the steps removes records.
+    pub has_cut: bool,
     /// The replay of the journal comes first. It may restore records that `steps` would cut.
     pub depends_on_journal: bool,
     /// Why the log would not be served after the steps.
@@ -48,7 +57,13 @@ pub struct LogPreview {
 
 type Checkpoints = BTreeMap<OffsetCheckpoint, StoredOffsets>;
 
-/// `None` if the directory was closed cleanly, or if a process uses it.
+/// The file that the process which uses `directory` keeps locked.
+pub fn lock_path(directory: &Path) -> PathBuf {
+    directory.join(LOCK)
+}
+
+/// For a directory that no process uses. `None` if it was closed cleanly. The logs that would be
+/// refused or cut come first.
 pub async fn preview(
     env: &DynEnv,
     path: &Path,
@@ -59,9 +74,7 @@ pub async fn preview(
     let mut properties = properties.clone();
     properties.directory_id.get_or_insert(DirectoryId([0; 16]));
     let files = DirectoryFiles::new(env, path, None, properties, true);
-
-    let is_closed = files.access() == Access::Unlocked && files.has_clean_shutdown().await?;
-    if is_closed || is_in_use(env, path).map_err(io_error("look at", path))? {
+    if files.access() == Access::Unlocked && files.has_clean_shutdown().await? {
         return Ok(None);
     }
 
@@ -71,54 +84,98 @@ pub async fn preview(
         checkpoints.extend(read_checkpoint(&files, which).await?.map(|stored| (which, stored)));
     }
 
-    let mut previews = Vec::new();
-    for log in files.logs()?.iter().filter(|log| log.state == LogState::Live) {
-        let name = log.name.to_string();
-        let mut preview = LogPreview {
-            depends_on_journal: journaled.contains(&name),
-            log: name,
-            steps: Vec::new(),
-            refusal: None,
-            unknown: None,
-        };
+    let mut grave = Vec::new();
+    let mut others = Vec::new();
+    for name in logs_to_open(&files, &checkpoints, node)? {
+        let mut preview = preview_log(&files, &name, &checkpoints, node).await;
+        preview.log = name.to_string();
+        preview.depends_on_journal = journaled.contains(&preview.log);
 
-        match preview_log(env, log, &checkpoints, node).await {
-            Some(found) => preview.take(found),
-            None => preview.unknown = Some("the node's metadata lacks its topic".to_owned()),
-        }
-        if preview.has_news() {
-            previews.push(preview);
+        if preview.has_cut || preview.refusal.is_some() {
+            grave.push(preview);
+        } else if preview.has_news() {
+            others.push(preview);
         }
     }
-    Ok(Some(previews))
+
+    grave.append(&mut others);
+    Ok(Some(grave))
 }
 
-/// A user who may only read cannot take the lock, and gets a preview in any case.
-fn is_in_use(env: &DynEnv, directory: &Path) -> io::Result<bool> {
-    let lock = directory.join(LOCK);
-    let is_held = |error: io::Error| error.kind() == io::ErrorKind::WouldBlock;
-    Ok(env.disk().exists(&lock)? && env.disk().lock(&lock).is_err_and(is_held))
+/// The logs in the directory, and those of the node's replicas that only its checkpoint still has.
+fn logs_to_open(
+    files: &DirectoryFiles,
+    checkpoints: &Checkpoints,
+    node: &Node<'_>,
+) -> Result<BTreeSet<TopicPartition>, DirectoryError> {
+    let mut names = BTreeSet::new();
+    let live = files.logs()?.into_iter().filter(|log| log.state == LogState::Live);
+    names.extend(live.map(|log| log.name));
+
+    let recovery_points = checkpoints.get(&OffsetCheckpoint::RecoveryPoint);
+    for name in recovery_points.iter().flat_map(|stored| stored.offsets.keys()) {
+        let is_missing = !names.contains(&name)
+            && matches!((node.replica)(&name), Replica::Assigned { .. })
+            && !is_in_any(files, node.directories, &name)?;
+        if is_missing {
+            names.insert(name);
+        }
+    }
+    Ok(names)
+}
+
+/// An interrupted move leaves the entries of a log in the directory that it has left.
+fn is_in_any(
+    files: &DirectoryFiles,
+    directories: &[PathBuf],
+    name: &TopicPartition,
+) -> Result<bool, DirectoryError> {
+    for path in directories.iter().map(|directory| directory.join(name.to_string())) {
+        if files.env().disk().exists(&path).map_err(io_error("look at", &path))? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 async fn preview_log(
-    env: &DynEnv,
-    log: &FoundLog,
+    files: &DirectoryFiles,
+    name: &TopicPartition,
     checkpoints: &Checkpoints,
     node: &Node<'_>,
-) -> Option<Preview> {
-    let (topic_id, config, state) = if log.name.topic == METADATA_TOPIC {
+) -> LogPreview {
+    let env = files.env().clone();
+    let path = files.log_path(name);
+    let unknown = |why: &str| LogPreview { unknown: Some(why.to_owned()), ..LogPreview::default() };
+
+    if name.topic == METADATA_TOPIC {
         let checkpoints = CheckpointState {
             recovery_point: node.metadata_snapshot_end,
             durable_end: node.metadata_committed_end,
             ..CheckpointState::default()
         };
-        (TopicId::METADATA, LogConfig::default(), KnownState { checkpoints, ..Default::default() })
-    } else {
-        let (topic_id, config) = (node.topic)(&log.name.topic)?;
-        (topic_id, config, replica_state(checkpoints, &log.name))
+        let state = KnownState { checkpoints, ..KnownState::default() };
+        return Log::preview(env, &path, TopicId::METADATA, Arc::default(), state).await.into();
+    }
+
+    let (topic_id, config) = match (node.replica)(name) {
+        Replica::Assigned { topic_id, config } => (topic_id, Arc::new(config)),
+        Replica::NotAssigned => return unknown("the node's metadata does not assign it here"),
+        Replica::MetadataUnreadable => return unknown("the node's metadata cannot be read"),
     };
 
-    Some(Log::preview(env.clone(), &log.path, topic_id, Arc::new(config), state).await)
+    let state = replica_state(checkpoints, name);
+    let preview = Log::preview(env, &path, topic_id, config, state).await;
+    match &preview.ending {
+        // The owner of a replica makes way for the log of the current topic.
+        PreviewEnding::Fails(
+            why @ (OpenError::TopicIdMismatch { .. } | OpenError::Deleted { .. }),
+        ) => {
+            let step = format!("rename the log to end in -stray, and begin an empty one: {why}");
+            LogPreview { steps: vec![step], has_cut: true, ..LogPreview::default() }
+        }
+        _ => preview.into(),
+    }
 }
 
 fn replica_state(checkpoints: &Checkpoints, name: &TopicPartition) -> KnownState {
@@ -134,20 +191,22 @@ fn replica_state(checkpoints: &Checkpoints, name: &TopicPartition) -> KnownState
     }
 }
 
-impl LogPreview {
-    fn take(&mut self, Preview { steps, ending }: Preview) {
-        self.steps = steps;
+impl From<Preview> for LogPreview {
+    fn from(Preview { steps, has_cut, ending }: Preview) -> LogPreview {
+        let mut preview = LogPreview { steps, has_cut, ..LogPreview::default() };
         match ending {
             PreviewEnding::Opens => {}
             PreviewEnding::Undecided => {
-                self.unknown = Some("the rest can only be read after these steps".to_owned());
+                preview.unknown = Some("the rest can only be read after these steps".to_owned());
             }
-            PreviewEnding::Fails(error) => self.refusal = Some(error.to_string()),
+            PreviewEnding::Fails(error) => preview.refusal = Some(error.to_string()),
         }
+        preview
     }
+}
 
+impl LogPreview {
     fn has_news(&self) -> bool {
-        let has_remark = self.refusal.is_some() || self.unknown.is_some();
-        has_remark || self.depends_on_journal || !self.steps.is_empty()
+        self.depends_on_journal || self.unknown.is_some() || !self.steps.is_empty()
     }
 }

@@ -210,8 +210,9 @@ impl<E: Env> Log<E> {
             Err(Failure::Undecided) => PreviewEnding::Undecided,
             Err(failure) => PreviewEnding::Fails(explain(dir, &known, failure)),
         };
+        let has_cut = opening.described.iter().any(|step| step.is_cut);
         let notable = opening.described.into_iter().filter(|step| step.is_notable);
-        Preview { steps: notable.map(|step| step.text).collect(), ending }
+        Preview { steps: notable.map(|step| step.text).collect(), has_cut, ending }
     }
 
     /// Creates an empty log at `start`, in place of what `dir` may have of an earlier one. An interrupted call
@@ -237,6 +238,7 @@ impl<E: Env> Log<E> {
 /// What an opening would cut or rebuild.
 pub(crate) struct Preview {
     pub steps: Vec<String>,
+    pub has_cut: bool,
     pub ending: PreviewEnding,
 }
 

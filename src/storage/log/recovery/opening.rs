@@ -55,6 +55,7 @@ pub enum Mode {
 pub struct DescribedStep {
     pub text: String,
     pub is_notable: bool,
+    pub is_cut: bool,
 }
 
 /// Why no log was opened.
@@ -161,6 +162,7 @@ impl<'a, E: Env> Opening<'a, E> {
             let describe = |step: &Step| DescribedStep {
                 text: step.to_string(),
                 is_notable: step.is_notable(),
+                is_cut: matches!(step, Step::Cut(_)),
             };
             self.described.extend(steps.iter().map(describe));
         }
