@@ -41,7 +41,7 @@ pub struct PendingCheckpoint<F> {
     #[serde(serialize_with = "no_files", skip_deserializing)]
     files: Vec<F>,
     /// The segment whose transaction index is among `files`.
-    txn_index_of: Option<Offset>,
+    txn_index_of: Offset,
     /// The segment whose two indexes have durable names, or get them by the next checkpoint.
     named_indexes: Offset,
     has_new_indexes: bool,
@@ -73,7 +73,7 @@ impl<F: Clone> PendingCheckpoint<F> {
     ) -> PendingCheckpoint<F> {
         PendingCheckpoint {
             files,
-            txn_index_of: None,
+            txn_index_of: NO_SEGMENT,
             named_indexes: NO_SEGMENT,
             has_new_indexes: false,
             epochs_changed: false,
@@ -184,8 +184,8 @@ impl<F: Clone> PendingCheckpoint<F> {
     /// An entry was added to the transaction index of the segment at `base`.
     pub fn on_aborted_txn(&mut self, base: Offset, file: F) {
         self.on_checksums_changed();
-        if self.txn_index_of != Some(base) {
-            self.txn_index_of = Some(base);
+        if self.txn_index_of != base {
+            self.txn_index_of = base;
             self.files.push(file);
         }
     }
@@ -199,7 +199,7 @@ impl<F: Clone> PendingCheckpoint<F> {
     pub fn on_truncated(&mut self, files: Vec<F>, snapshots: Vec<Offset>, replayed_bytes: u64) {
         self.files.extend(files);
         // A segment at the same base may come again, with another file.
-        self.txn_index_of = None;
+        self.txn_index_of = NO_SEGMENT;
         self.named_indexes = NO_SEGMENT;
         self.snapshots = snapshots;
         self.bytes_since_snapshot = replayed_bytes;
@@ -228,7 +228,7 @@ impl<F: Clone> PendingCheckpoint<F> {
     pub(super) fn begin(&mut self, checksums: impl FnOnce() -> LogChecksums) -> Changes<F> {
         let others = std::mem::replace(&mut self.in_progress, true);
         assert!(!others, "one checkpoint at a time, so that it covers what came before");
-        self.txn_index_of = None;
+        self.txn_index_of = NO_SEGMENT;
 
         let is_needed =
             |checksums: &LogChecksums| self.has_checksums || *checksums != LogChecksums::default();
