@@ -378,9 +378,8 @@ fn info(start: &StartupConfig, json: bool) -> Result<(), Failure> {
 
         let inspecting = next_start::inspect(&env, start, image.as_ref().ok(), path, &properties);
         let next_start = runtime.block_on(inspecting).inspect_err(next_start::warn_unknown);
-        if let Ok(Some(logs)) = &next_start {
-            next_starts.push(next_start::describe(path, logs));
-        }
+        let logs = next_start.iter().flatten();
+        next_starts.extend(logs.map(|logs| next_start::describe(path, logs)));
 
         if json {
             let changed_defaults = if inspection.is_of_kafka { &defaults[..] } else { &[] };
@@ -418,7 +417,19 @@ fn info(start: &StartupConfig, json: bool) -> Result<(), Failure> {
     }
 
     durability::warnings(&start.layers).iter().for_each(|line| output::warn(line));
-    match &image {
+    problems.extend(problems_in_metadata(start, &image, has_run_kafka));
+    if problems.is_empty() { Ok(()) } else { Err(Failure::Problems(problems)) }
+}
+
+/// What the stored metadata holds against a start, or against a migration if `has_run_kafka`.
+fn problems_in_metadata(
+    start: &StartupConfig,
+    image: &Result<MetadataImage, String>,
+    has_run_kafka: bool,
+) -> Vec<String> {
+    let mut problems = Vec::new();
+
+    match image {
         Ok(image) => {
             problems.extend(from_kafka::obstacles_in(image));
             if has_run_kafka {
@@ -430,7 +441,8 @@ fn info(start: &StartupConfig, json: bool) -> Result<(), Failure> {
         Err(line) if has_run_kafka => problems.push(line.clone()),
         Err(line) => output::warn(line),
     }
-    if problems.is_empty() { Ok(()) } else { Err(Failure::Problems(problems)) }
+
+    problems
 }
 
 /// The metadata in the node's files. It is empty if the node has never run.
