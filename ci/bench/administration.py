@@ -1,4 +1,4 @@
-"""How long health, lag and the console take with 10,000 partitions and 1,000 groups. Prints the figures of docs/benchmark.md."""
+"""How long health, lag and the console take with 10,000 partitions and 1,000 groups."""
 
 import argparse
 import re

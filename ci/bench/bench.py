@@ -1,7 +1,7 @@
 """Ottla beside Apache Kafka on this machine, in turn, driven by the same clients.
 
-Prints medians, spreads and ratios; with --write they replace the scenarios in docs/benchmark.md and the table in README.md.
-Those under production's conditions have a part of that page to themselves, where each replaces only its own section.
+Prints medians, spreads and ratios. With --write, each scenario of docs/benchmark.md replaces its own section there, and its
+rows in README.md, as soon as it is measured.
 """
 
 import argparse
@@ -17,8 +17,8 @@ import traceback
 from pathlib import Path
 
 import busy_disk
-import chart
 import coordinators
+import encryption
 import generator
 import go_programs
 import keyed
@@ -26,9 +26,11 @@ import keyed_clients
 import large_broker
 import latency
 import limited_disk
+import load_curve
 import lone_records
 import machine
 import memory_limits
+import page
 import publishing
 import queues
 import report
@@ -38,17 +40,12 @@ import zones
 from brokers import ROOT
 from contestants import contestants
 
-MODULES = [scenarios, latency, coordinators, queues, three_nodes, keyed]
+MODULES = [scenarios, latency, coordinators, queues, encryption, three_nodes, keyed, load_curve]
 MODULES += [busy_disk, keyed_clients, lone_records, large_broker]
 SCENARIOS = sorted(
     (scenario for module in MODULES for scenario in module.SCENARIOS),
     key=lambda scenario: int(scenario.number.rstrip(string.ascii_lowercase)),
 )
-# What --headline runs, in this order. Those in which a contestant may fall behind come first.
-HEADLINE = ["30", "30a", "5", "20", "1", "7", "31", "30b", "30c"]
-HEADLINE_WITH_RELAXED = ["5"]
-CHARTED = "30"
-CHART = "latency.svg"
 
 
 def arguments():
@@ -57,7 +54,7 @@ def arguments():
         "scenarios", nargs="*", help=f"{', '.join(f'{s.number} ({s.title})' for s in SCENARIOS)}; default all"
     )
     parser.add_argument(
-        "--headline", action="store_true", help="the main scenarios, Ottla and Kafka as it ships"
+        "--headline", action="store_true", help="the scenarios of docs/benchmark.md, with its contestants"
     )
     parser.add_argument("--production", action="store_true", help="the scenarios under production's conditions")
     parser.add_argument(
@@ -70,7 +67,7 @@ def arguments():
     parser.add_argument("--force", action="store_true", help="measure on a busy machine, keep disturbed repetitions")
     parser.add_argument("--dir", default=str(ROOT / "target/bench"), help="where the brokers keep their data")
     parser.add_argument("--cold", action="store_true", help="do not fill the page cache first")
-    parser.add_argument("--write", action="store_true", help="write docs/benchmark.md and README.md")
+    parser.add_argument("--write", action="store_true", help="write the scenarios of docs/benchmark.md into it, and into README.md")
 
     usual = limited_disk.USUAL
     disk = parser.add_argument_group("the limited disk")
@@ -82,12 +79,14 @@ def arguments():
     args.disk = limited_disk.Setup(args.file_system, args.mount_options, args.disk_latency_ms)
     if unknown := set(args.scenarios) - {scenario.number for scenario in SCENARIOS}:
         parser.error(f"no scenario has the number {min(unknown)}: --help lists them")
+    if args.write and not any(scenario.number in page.SCENARIOS for scenario in chosen_scenarios(args)):
+        parser.error(f"--write has nothing to write: the page has only the scenarios {', '.join(page.SCENARIOS)}")
     return args
 
 
 def chosen_scenarios(args):
     by_number = {scenario.number: scenario for scenario in SCENARIOS}
-    if numbers := args.scenarios or (args.headline and HEADLINE):
+    if numbers := args.scenarios or (args.headline and page.SCENARIOS):
         return [by_number[number] for number in numbers]
     return [scenario for scenario in SCENARIOS if scenario.is_production or not args.production]
 
@@ -168,13 +167,18 @@ def main():
     scale = args.scale or (0.1 if args.quick else 1)
     chosen = chosen_scenarios(args)
     everyone = contestants(args.before)
-    if only := args.only or (args.headline and "Ottla,Ottla relaxed,Kafka"):
+    if only := args.only or ((args.headline or args.write) and "Ottla,Ottla relaxed,Kafka"):
         everyone = {label: everyone[label] for label in only.split(",")}
+    commit = machine.commit(page.WRITTEN)
     if args.write:
         counts = [args.repetitions or (1 if args.quick else scenario.repetitions) for scenario in chosen]
-        publishing.check_run(is_forced=args.force or args.quick, commit=machine.commit(), repetitions=min(counts))
-    # Before the first page is written, which makes the checkout dirty.
-    facts = {"Command": f"`{shlex.join(['ci/bench/run', *sys.argv[1:]])}`", "Commit": machine.commit()}
+        publishing.check_run(
+            is_forced=args.force or args.quick,
+            is_altered=scale != 1 or bool(args.only or args.before),
+            commit=commit,
+            repetitions=min(counts),
+        )
+    facts = {"Command": f"`{shlex.join(['ci/bench/run', *sys.argv[1:]])}`", "Commit": commit}
     facts |= {"Binary": machine.binary_version()} | machine.facts()
     facts["Disk"] = machine.disk(args.dir)
     facts["Limited disk"] = str(args.disk)
@@ -187,34 +191,34 @@ def main():
     directory.mkdir(parents=True, exist_ok=True)
     machine.wait_until_quiet(args.force or args.quick)
     cache = None if args.quick or args.cold else machine.PageCache(directory)
-    measured, sections, failed = {}, {}, []
+    failed = {}
     try:
         for scenario in chosen:
             if not set(everyone) - set(scenario.without):
                 continue
-            results, notes, failures = run(scenario, everyone, args, directory, scale, cache)
-            failed += [f"{scenario.number} ({label})" for label in failures]
-            notes += [f"The run of {label} failed." for label in failures]
-            section = f"## {scenario.number}. {scenario.title}\n\n{' '.join(notes)}\n"
-            section += f"\n{report.table(results)}\n" if results else ""
-            if scenario.number == CHARTED and results and args.write:
-                section += f"\n![Latency against partitions, as in the table]({CHART})\n"
-            print(f"\n{section}", flush=True)
-            measured[scenario.number], sections[scenario.number] = results, section
-            if failed and args.write:
-                break
+            began = time.monotonic()
+            results, remarks, failures = run(scenario, everyone, args, directory, scale, cache)
+            note = " ".join(filter(None, [scenario.note, *remarks]))
+            print(f"\n## {scenario.number}. {scenario.title}\n\n{note}\n", flush=True)
+            if results:
+                print(f"{report.table(results)}\n\n{method(scenario, results, scale)}")
+            print(f"The scenario took {time.monotonic() - began:.0f} s.\n", flush=True)
+
+            # Each scenario is written at once, so a later failure loses nothing.
+            if failures:
+                failed[scenario.number] = failures
+            elif args.write and scenario.number in page.SCENARIOS:
+                page.publish(scenario.number, page.Measurement(scenario.title, note, facts, results))
     finally:
         if cache:
             cache.remove()
     publishing.check_results(failed)
-    if args.write:
-        write(facts, measured, sections)
 
 
 def run(scenario, everyone, args, directory, scale, cache):
-    """Returns contestant -> figure -> values, sentences on how they were measured, and the contestants that failed."""
+    """Returns contestant -> figure -> values, sentences on what disturbed them, and the contestants that failed."""
     labels = [label for label in everyone if label not in scenario.without]
-    if args.headline and scenario.number not in HEADLINE_WITH_RELAXED:
+    if (args.headline or args.write) and scenario.number not in page.WITH_RELAXED:
         labels = [label for label in labels if label != "Ottla relaxed"]
     repetitions = args.repetitions or (1 if args.quick else scenario.repetitions)
     # Of several processes the first one finds the machine's caches cold, and is thrown away.
@@ -241,15 +245,15 @@ def run(scenario, everyone, args, directory, scale, cache):
     if scenario.bare and labels:
         runs = [scenario.bare(directory, scale) for _ in range(repetitions)]
         seen["Bare disk"] = report.by_figure(runs)
-    # A series may consist of one event, which has no windows.
-    counts = [len(values) for figures in seen.values() for values in figures.values()]
-    notes = [method(scenario, max(counts, default=repetitions), scale)]
+    remarks = [f"The run of {label} failed." for label in failures]
     if others_max > machine.OTHERS_SHARE_MAX:
-        notes.append(f"Other processes used up to {others_max:.0%} of the machine meanwhile.")
-    return {label: figures for label, figures in seen.items() if label not in failures}, notes, failures
+        remarks.append(f"Other processes used up to {others_max:.0%} of the machine meanwhile.")
+    return {label: figures for label, figures in seen.items() if label not in failures}, remarks, failures
 
 
-def method(scenario, repetitions, scale):
+def method(scenario, results, scale):
+    # A series may consist of one event, which has no windows.
+    repetitions = max(len(values) for figures in results.values() for values in figures.values())
     text = "Measured once" if repetitions == 1 else f"{repetitions} repetitions"
     if not scenario.prepare or scenario.warm_up is scenarios.no_warm_up:
         text += ", in a new process." if repetitions == 1 else ", each in a new process."
@@ -258,23 +262,7 @@ def method(scenario, repetitions, scale):
         text += f" in one process, after unmeasured ones: one for Ottla, at least {seconds} s of them for Kafka."
     else:
         text += " in one process, after an unmeasured one."
-    return f"{text} {scenario.note}".strip()
-
-
-def write(facts, measured, sections):
-    page, readme = ROOT / "docs/benchmark.md", ROOT / "README.md"
-    ran = [scenario for scenario in SCENARIOS if scenario.number in sections]
-    if production := {s.number: sections[s.number] for s in ran if s.is_production}:
-        order = [scenario.number for scenario in SCENARIOS]
-        page.write_text(report.with_production(page.read_text(), facts, production, order))
-
-    in_order = [sections[s.number] for s in ran if not s.is_production]
-    if not in_order:
-        return
-    page.write_text(report.with_generated(page.read_text(), report.document(facts, in_order)))
-    if CHARTED in measured:
-        (ROOT / "docs" / CHART).write_text(chart.latency_against_partitions(measured[CHARTED]))
-    readme.write_text(report.with_headlines(readme.read_text(), measured))
+    return text
 
 
 if __name__ == "__main__":

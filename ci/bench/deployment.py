@@ -1,6 +1,6 @@
 """What security and monitoring cost: TLS and logins beside Kafka, ACLs, silent peers, scrapes and commands.
 
-Prints the figures of docs/benchmark.md. It takes about three minutes on an idle machine.
+It takes about three minutes on an idle machine.
 """
 
 import argparse

@@ -15,14 +15,21 @@ from latency import Figures
 from limited_disk import Counts
 from scenarios import FellBehindError, Measured, Scenario, nodes_of
 
+# It gets the broker, the scale and the number of repetitions.
+Run = Callable[[Any, float, int], list[Figures]]
+# It gets the broker, the partitions, the rate, the seconds of a repetition, and their number.
+Repeat = Callable[[Any, int, int, float, int], list[Figures]]
+
 RECORD_BYTES = 1000
 PARTITIONS = (1, 100, 1000, 10_000)
-PARTITIONS_OF_CLUSTER = (1, 1000, 10_000)
-PARTITIONS_OF_KAFKA = (1, 100, 1000)
+FEWER_PARTITIONS = (1, 1000, 10_000)
+PARTITIONS_OF_KAFKA_MAX = 1000
 # Three windows span a writeback of Ottla's journal. The figures of the device include that of Kafka's pages.
 WINDOW_SECONDS = 7
 LEAD_IN_SECONDS = 4
-LEAD_INS_MAX = 6
+# Separate loads follow each other at once, so theirs is shorter.
+SHORT_LEAD_IN_SECONDS = 1
+CATCH_UP_SECONDS_MAX = 24
 BEHIND_SECONDS_MAX = 2
 # Kafka creates a limited number of partitions by one request.
 CREATED_AT_ONCE = 5000
@@ -109,12 +116,20 @@ def burst(broker: Any, scale: float) -> None:
 def lead_in(load: subprocess.Popen[str], seconds: float) -> float:
     """A broker may still be busy with its new logs, and gets some time to catch up. Returns the number of records."""
     records = 0.0
-    for _ in range(LEAD_INS_MAX):
+    for _ in range(int(CATCH_UP_SECONDS_MAX / seconds)):
         seen = window(load, seconds)
         records += seen["count"]
         if seen["behind"] < BEHIND_SECONDS_MAX / 4:
             break
     return records
+
+
+def figures_of(seen: Figures, used: Measured) -> Figures:
+    return {"p50 ms": seen["p50"] * 1e3, "p99 ms": seen["p99"] * 1e3, "CPU us/record": used.cpu / seen["count"] * 1e6}
+
+
+def fell_behind(seen: Figures, partitions: int, rate: int) -> FellBehindError:
+    return FellBehindError(f"{seen['behind']:.1f} s behind {rate:,} records a second into {partitions:,} partitions")
 
 
 def measure(broker: Any, partitions: int, rate: int, seconds: float, windows: int) -> list[Figures]:
@@ -133,11 +148,11 @@ def measure(broker: Any, partitions: int, rate: int, seconds: float, windows: in
             # One stall shows in the latencies. A queue is still there after the next window.
             is_behind = seen["behind"] > BEHIND_SECONDS_MAX
             if (is_behind and was_behind) or not seen["count"]:
-                raise FellBehindError(f"{seen['behind']:.1f} s behind {rate:,} records a second into {partitions:,} partitions")
+                raise fell_behind(seen, partitions, rate)
 
             was_behind = is_behind
             records += seen["count"]
-            series.append({"p50 ms": seen["p50"] * 1e3, "p99 ms": seen["p99"] * 1e3, "CPU us/record": used.cpu / seen["count"] * 1e6})
+            series.append(figures_of(seen, used))
 
     after = DeviceWrites.after_sync(broker)
     copies = records * len(nodes_of(broker))
@@ -146,22 +161,42 @@ def measure(broker: Any, partitions: int, rate: int, seconds: float, windows: in
     return series
 
 
-def against_partitions(rate: int) -> Callable[[Any, float, int], list[Figures]]:
+def measure_loads(broker: Any, partitions: int, rate: int, seconds: float, loads: int) -> list[Figures]:
+    """Each repetition is a load of its own.
+
+    The figures of the device would need a sync between the loads, which would take the writeback out of the latencies.
+    """
+    series = []
+    for _ in range(loads):
+        with start_load(broker, "load", partitions, rate) as load:
+            lead_in(load, min(seconds, SHORT_LEAD_IN_SECONDS))
+            with Measured(broker) as used:
+                seen = window(load, seconds)
+
+            # One stall shows in the latencies. A queue is still there after another window.
+            is_behind = seen["behind"] > BEHIND_SECONDS_MAX
+            if not seen["count"] or (is_behind and window(load, seconds)["behind"] > BEHIND_SECONDS_MAX):
+                raise fell_behind(seen, partitions, rate)
+        series.append(figures_of(seen, used))
+    return series
+
+
+def against_partitions(rate: int, counts: tuple[int, ...], repeat: Repeat = measure) -> Run:
     def run(broker: Any, scale: float, repetitions: int) -> list[Figures]:
         series: list[Figures] = [{} for _ in range(repetitions)]
         is_single = len(nodes_of(broker)) == 1
-        counts = PARTITIONS if is_single else PARTITIONS_OF_CLUSTER
-        if nodes_of(broker)[0].kind == "kafka":
-            counts = PARTITIONS_OF_KAFKA
+        is_kafka = nodes_of(broker)[0].kind == "kafka"
 
         for partitions in counts if scale >= 1 else PARTITIONS[:2]:
+            if is_kafka and partitions > PARTITIONS_OF_KAFKA_MAX:
+                break
             if partitions > 1:
                 grow_topic(broker, partitions)
             if partitions == BURST_PARTITIONS and is_single:
                 burst(broker, scale)
 
-            windows = measure(broker, partitions, rate, WINDOW_SECONDS * scale, repetitions)
-            for figures, measured in zip(series, windows, strict=True):
+            repeated = repeat(broker, partitions, rate, WINDOW_SECONDS * scale, repetitions)
+            for figures, measured in zip(series, repeated, strict=True):
                 figures |= {f"{partitions:,}: {name}": value for name, value in measured.items()}
         return series
 
@@ -185,14 +220,16 @@ def most_bandwidth(broker: Any, scale: float, repetitions: int) -> list[Figures]
     return [{"MB/s": reached}]
 
 
-def scenario(number: str, title: str, run: Callable[[Any, float, int], list[Figures]], **more: Any) -> Scenario:
+def scenario(number: str, title: str, run: Run, **more: Any) -> Scenario:
     usual: dict[str, Any] = {"prepare": create_topic, "warm_up": warm_up, "warm_up_seconds": 20, "note": SINGLE, "without": ("Kafka flush=1",)}
     return Scenario(number, title, run, is_series=True, **usual | more)
 
 
 NOTE = "Each row begins with the number of partitions."
 SINGLE = f"{NOTE} Kafka stops at 1,000: on two cores, it fell behind with 10,000 partitions on the limited disk."
+BURST = "Before the runs with 1,000 partitions, 200 MB that are not measured take Ottla's journal to its full size."
 STEPS = f"The rate rises through {', '.join(map(str, MEGABYTES_TRIED))} MB/s, and counts if each window stays below that p99."
+IN_CLUSTER = against_partitions(500, FEWER_PARTITIONS)
 CLUSTER: dict[str, Any] = {
     "nodes": 3,
     "settings": {"min.insync.replicas": 2},
@@ -202,9 +239,15 @@ CLUSTER: dict[str, Any] = {
 }
 
 SCENARIOS = [
-    scenario("30", "Keyed records, 5,000/s, on the limited disk", against_partitions(5000), has_limited_disk=True),
-    scenario("30a", "Keyed records, 2,000/s, on the plain disk", against_partitions(2000)),
-    scenario("30b", "Three nodes: keyed records, 500/s, on limited disks", against_partitions(500), has_limited_disk=True, **CLUSTER),
-    scenario("30c", "Three nodes: keyed records, 500/s, on the plain disk", against_partitions(500), **CLUSTER),
+    scenario(
+        "30",
+        "Keyed records, 5,000/s, on the limited disk",
+        against_partitions(5000, FEWER_PARTITIONS, measure_loads),
+        has_limited_disk=True,
+        note=f"{SINGLE} A run measures {WINDOW_SECONDS} s. {BURST}",
+    ),
+    scenario("30a", "Keyed records, 2,000/s, on the plain disk", against_partitions(2000, PARTITIONS)),
+    scenario("30b", "Three nodes: keyed records, 500/s, on limited disks", IN_CLUSTER, has_limited_disk=True, **CLUSTER),
+    scenario("30c", "Three nodes: keyed records, 500/s, on the plain disk", IN_CLUSTER, **CLUSTER),
     scenario("31", "Keyed records below a p99 of 100 ms, 1,000 partitions, limited disk", most_bandwidth, has_limited_disk=True, note=STEPS),
 ]

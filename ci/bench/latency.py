@@ -21,7 +21,7 @@ from scenarios import WARMED, FellBehindError, Measured, Scenario, create, one_p
 Figures = dict[str, float]
 
 RATE = 2000
-SECONDS = 10
+SECONDS = 5
 # A median above this is the length of a queue.
 P50_MS_MAX = 200
 LOADS = (500, 2000, 10_000, 40_000)
@@ -184,7 +184,10 @@ def scenario(number: str, title: str, run: Callable[[Any, float], Figures], **mo
     return Scenario(number, title, run, warm_up=briefly, warm_up_seconds=12, **usual | more)
 
 
-BARE = f"{WARMED} The bare loop appends what has arrived at the same rate, and calls fdatasync."
+BARE = (
+    "A latency runs from the producer's call until a consumer has the record. "
+    "The bare loop appends what has arrived at the same rate, and calls fdatasync."
+)
 
 SCENARIOS = [
     scenario("5", f"End-to-end latency, 100 B, {RATE}/s for {SECONDS} s", steady, bare=bare_syncs, note=BARE),

@@ -21,9 +21,12 @@ DIRTY_PAGES = [
 ]
 
 
-def commit():
-    described = subprocess.run(["git", "describe", "--always", "--dirty"], cwd=ROOT, capture_output=True, text=True)
-    return described.stdout.strip()
+def commit(outputs: list[str]) -> str:
+    """Changes of the benchmark's own outputs do not make the tree dirty, so one run can follow another."""
+    described = subprocess.run(["git", "describe", "--always"], cwd=ROOT, capture_output=True, text=True).stdout.strip()
+    others = [f":(exclude){path}" for path in outputs]
+    compared = subprocess.run(["git", "diff", "--quiet", "HEAD", "--", *others], cwd=ROOT, capture_output=True)
+    return f"{described}-dirty" if described and compared.returncode else described
 
 
 def binary_version() -> str:

@@ -1,4 +1,4 @@
-"""What tiers and a backup cost, with MinIO on this machine. Prints the figures of docs/benchmark.md."""
+"""What tiers and a backup cost, with MinIO on this machine."""
 
 import argparse
 import contextlib

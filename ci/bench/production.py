@@ -16,9 +16,9 @@ from latency import Figures
 from scenarios import Scenario, nodes_of
 
 Load = subprocess.Popen[str]
-Run = Callable[[Any, float, int], list[Figures]]
+Run = keyed.Run
 
-# The repetitions of a scenario divide this time among them.
+# Repetitions that are windows of one load divide this time among them.
 SECONDS = 12
 LEAD_IN_SECONDS = 1
 LIVE_PARTITIONS = 30
@@ -127,6 +127,11 @@ def joined(*parts: list[Figures]) -> list[Figures]:
         for figures, window in zip(series, part, strict=False):
             figures |= window
     return series
+
+
+def separate_loads(run_load: Callable[[Any, float], Figures]) -> Run:
+    """Each repetition is a load of its own, and not a window of one load."""
+    return lambda broker, scale, repetitions: [run_load(broker, scale) for _ in range(repetitions)]
 
 
 def is_ottla(broker: Any) -> bool:

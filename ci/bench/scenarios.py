@@ -4,6 +4,7 @@ import json
 import random
 import time
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, Callable
 
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
@@ -49,7 +50,9 @@ class Scenario:
     memory_limit_mib: int | None = None
     # Its nodes are as far apart as the zones of a cloud.
     has_zones: bool = False
-    # It belongs to the page's part on production's conditions, and needs no generator of librdkafka.
+    # Its node also has a listener with TLS.
+    has_tls: bool = False
+    # It runs under production's conditions, and needs no generator of librdkafka.
     is_production: bool = False
 
 
@@ -59,6 +62,12 @@ class FellBehindError(Exception):
 
 def nodes_of(broker: Any) -> list[Any]:
     return list(getattr(broker, "nodes", {1: broker}).values())
+
+
+def reset_peak_memory(broker: Any) -> None:
+    """Without this, the peak of a repetition would include those of all earlier ones. See proc_pid_clear_refs(5)."""
+    for node in nodes_of(broker):
+        Path(f"/proc/{node.process.pid}/clear_refs").write_text("5")
 
 
 class Measured:
@@ -110,6 +119,7 @@ def four_partitions(broker, scale):
 
 def produce(size, count, acks):
     def run(broker, scale):
+        reset_peak_memory(broker)
         with Measured(broker) as used:
             messages, ms = generator.produce(
                 broker, "load", int(count * scale), size, "-p", 0, "-a", acks, "-X", "linger.ms=5"
@@ -305,7 +315,13 @@ def pipeline(broker, api, version, body, count, in_flight=5):
 WARMED = "Before that, 80,000 small requests warm the broker up."
 
 SCENARIOS = [
-    Scenario("1", "Produce 1 KB, acks=all", produce(1024, 1_000_000, -1), prepare=one_partition, note=WARMED),
+    Scenario(
+        "1",
+        "Produce 1 KB, acks=all",
+        produce(1024, 1_000_000, -1),
+        prepare=one_partition,
+        note="One client writes 1,000,000 records into one partition, in large batches.",
+    ),
     Scenario("1a", "Produce 1 KB, acks=1", produce(1024, 1_000_000, 1), prepare=one_partition, note=WARMED),
     Scenario("2", "Produce 100 B, acks=all", produce(100, 5_000_000, -1), prepare=one_partition, note=WARMED),
     Scenario(

@@ -15,7 +15,7 @@ from confluent_kafka import Producer
 import generator
 import wire
 from clusters import ask, elect_preferred, leaders, reassign, wait_until
-from scenarios import GB, Measured, Scenario, single_records
+from scenarios import GB, Measured, Scenario, reset_peak_memory, single_records
 
 RECORDS = 300_000
 
@@ -51,6 +51,7 @@ def write(cluster, topic, scale):
 
 
 def replicate(cluster, scale):
+    reset_peak_memory(cluster)
     speed, cpu = write(cluster, "load", scale)
     _, single_cpu = write(cluster, "single", scale)
     return {
@@ -257,7 +258,8 @@ SCENARIOS = [
         replicate,
         prepare=with_single_copies,
         bare=three_bare_writers,
-        note=f"{WARMED} Three bare writers append as much, and call fdatasync after each MiB.",
+        note=f"One client writes {RECORDS:,} records in large batches. CPU and memory are those of all three nodes. "
+        "Three bare writers append as much, and call fdatasync after each MiB.",
     ),
     scenario("20a", "Three nodes: start, and CPU while idle", start_and_idle),
     scenario("21", "Three nodes: failover, as a producer sees it", fail_over, note=PAUSES),
