@@ -163,6 +163,7 @@ struct Shared {
     flushes: AtomicU64,
     logs_flushed: AtomicU64,
     sync_times: Histogram,
+    latest_sync_micros: AtomicU64,
     condition: DiskCondition,
 }
 
@@ -265,6 +266,7 @@ impl Flusher {
             flushes: AtomicU64::new(0),
             logs_flushed: AtomicU64::new(0),
             sync_times: Histogram::default(),
+            latest_sync_micros: AtomicU64::new(0),
             condition: DiskCondition::default(),
         });
         env.spawn("commit", run(shared.clone()));
@@ -395,6 +397,11 @@ impl Flusher {
         self.shared.sync_times.get()
     }
 
+    /// How long the sync of the latest flush has taken, through the journal or in place.
+    pub fn latest_sync_time(&self) -> Duration {
+        Duration::from_micros(self.shared.latest_sync_micros.load(Ordering::Relaxed))
+    }
+
     pub fn condition(&self) -> &DiskCondition {
         &self.shared.condition
     }
@@ -433,6 +440,7 @@ async fn run(shared: Arc<Shared>) {
     let mut flushes = SmallFlushes::new(&shared);
     let mut gathering = Gathering::new();
     while shared.wait().await {
+        shared.keep_pace_with_writeback().await;
         shared.let_others_append(gathering.next_wait()).await;
         if let Some(flushed) = flushes.flush_queued().await {
             gathering.on_flushed(flushed);
@@ -521,7 +529,9 @@ impl Shared {
         let _running = self.condition.syncs.begin(begun);
         let synced = sync.await;
 
-        self.sync_times.record(self.env.clock().now().since(begun));
+        let time = self.env.clock().now().since(begun);
+        self.sync_times.record(time);
+        self.latest_sync_micros.store(time.as_micros() as u64, Ordering::Relaxed);
         self.flushes.fetch_add(1, Ordering::Relaxed);
         synced
     }

@@ -21,6 +21,13 @@ pub struct SegmentPrefix<F> {
     truncations: u32,
 }
 
+#[cfg(test)]
+impl<F> SegmentPrefix<F> {
+    pub(crate) fn empty(file: F) -> SegmentPrefix<F> {
+        SegmentPrefix { file, bytes: 0, end: Offset(0), truncations: 0 }
+    }
+}
+
 impl<E: Env> Log<E> {
     #[doc(hidden)]
     pub fn plan_writeback(&self) -> Writeback<FileOf<E>> {

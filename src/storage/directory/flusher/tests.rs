@@ -131,6 +131,8 @@ struct Member {
 enum Size {
     Small,
     Large,
+    /// As `Small`, and the writeback needs no flush in place.
+    OnlyAppends,
 }
 
 #[derive(Debug, Default)]
@@ -186,6 +188,13 @@ impl Flushable for Member {
         let copy = AppendedBytes { position: 1, follows, bytes: vec![0] };
         let dir = Path::new("/data/t-0").into();
         Unflushed::Small(SmallFlush { dir, segment: Offset(0), file: self.file.clone(), copy, end })
+    }
+
+    fn plan_writeback(&self) -> Writeback<DynFile> {
+        match self.size {
+            Size::OnlyAppends => Writeback::Prefix(SegmentPrefix::empty(self.file.clone())),
+            Size::Small | Size::Large => Writeback::InPlace,
+        }
     }
 
     fn bulk_to_write(&self) -> Option<DynFile> {
@@ -444,6 +453,33 @@ async fn a_log_leaves_the_journal_after_its_flush_in_place_and_a_void() {
     leaving.await.unwrap();
     assert_eq!(synced(&env)[..2], ["slow", "journal"]);
     assert!(log.state.lock().unwrap().durable_end < end);
+}
+
+#[tokio::test]
+async fn small_logs_wait_for_a_slow_writeback_instead_of_syncing_in_place() {
+    let (env, flusher) = with_journal().await;
+    let slow = partitions(&env, ["slow"; 20], Size::OnlyAppends);
+    let [.., log] = partitions(&env, ["a"; 21], Size::OnlyAppends);
+    slow.iter().for_each(|log| _ = log.append(&flusher).unwrap());
+    settle().await;
+
+    let disk = env.disk().clone();
+    tokio::spawn(async move {
+        loop {
+            settle().await;
+            disk.0.slow_permits.add_permits(1);
+        }
+    });
+
+    // Each file has 16 blocks, so both would be full long before the slow logs are synced.
+    for _ in 0..40 {
+        let before = flusher.counts().flushes;
+        synced(&env);
+        log.durable(log.append(&flusher).unwrap()).await;
+
+        assert!(synced(&env).contains(&"journal".to_owned()));
+        assert_eq!(flusher.counts().flushes, before + 1);
+    }
 }
 
 #[tokio::test]

@@ -4,17 +4,18 @@
 //! segments go to the device first, within the budget for bulk work. Then each is synced up to
 //! where it had ended, so that one commit of the file system serves them all.
 //!
-//! While the journal has no room, or does not exist, all logs sync in place. That slows appends
-//! down, and loses nothing.
+//! When the journal fills faster than it is freed, the loop keeps pace with the writeback. So it
+//! runs out of room only if the disk is full or the writeback hangs. Then, and while it does not
+//! exist, all logs sync in place. That is much slower, and loses nothing.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use super::{DirectoryOffline, Flushable, Flusher, Phase, Queue, WRITE_BACK};
+use super::{DirectoryOffline, Flushable, Flusher, Phase, Queue, Shared, WRITE_BACK};
 use crate::directory::disk_errors::{DISK_FULL_RETRY_INTERVAL, Remedy};
 use crate::directory::journal;
 use crate::directory::journal::file::JournalFile;
-use crate::directory::journal::live_logs::LiveLogs;
+use crate::directory::journal::live_logs::{LiveLogs, WritebackStep};
 use crate::directory::reserve::ReserveUse;
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -44,21 +45,40 @@ impl Flusher {
 
     /// As `write_back`, beside the flushes of `logs`. It covers what was durable before this call.
     pub(crate) async fn write_back_gently(&self, logs: &[Arc<dyn Flushable>]) -> Outcome {
-        let written = try_at_once(BACKGROUND_CALLS_MAX, logs, |log| self.write_prefix(log));
+        self.write_back_in_steps(logs, |_| {}).await
+    }
+
+    /// Calls `on_step` twice for each log. All steps come before the flushes in place, because
+    /// those need the loop, and the loop may be waiting for a step.
+    async fn write_back_in_steps(
+        &self,
+        logs: &[Arc<dyn Flushable>],
+        on_step: impl Fn(WritebackStep),
+    ) -> Outcome {
+        let written = try_at_once(BACKGROUND_CALLS_MAX, logs, |log| async {
+            let plan = self.write_prefix(log).await;
+            on_step(WritebackStep::Written);
+            plan
+        });
         let Ok(plans) = written.await;
 
         let mut prefixes = Vec::new();
         let mut in_place = Vec::new();
         for (log, plan) in logs.iter().zip(plans) {
             match plan {
-                Writeback::Nothing => {}
+                Writeback::Nothing => on_step(WritebackStep::Synced),
                 Writeback::Prefix(prefix) => prefixes.push((log, prefix)),
-                Writeback::InPlace => in_place.push(log.clone()),
+                Writeback::InPlace => {
+                    in_place.push(log.clone());
+                    on_step(WritebackStep::Synced);
+                }
             }
         }
 
-        let synced = try_at_once(BACKGROUND_CALLS_MAX, &prefixes, |(log, prefix)| {
-            self.sync_prefix(log, prefix)
+        let synced = try_at_once(BACKGROUND_CALLS_MAX, &prefixes, |(log, prefix)| async {
+            let synced = self.sync_prefix(log, prefix).await;
+            on_step(WritebackStep::Synced);
+            synced
         });
         let Ok(_) = synced.await;
         self.write_back(&in_place).await
@@ -208,10 +228,15 @@ impl Flusher {
     async fn switch_and_write_back(&self, spare: &mut JournalFile) -> Outcome {
         let mut journal = self.shared.journal.lock().await;
         journal.as_mut().expect("only this task takes the file").switch_to(spare);
-        let logs = self.shared.queue().journaled.on_switched();
+        let logs = {
+            let journaled = &mut self.shared.queue().journaled;
+            let logs = journaled.on_switched();
+            journaled.on_writeback_begun(self.shared.env.clock().now());
+            logs
+        };
         drop(journal);
 
-        self.write_back_gently(&logs).await
+        self.write_back_in_steps(&logs, |step| self.shared.on_writeback_step(step)).await
     }
 
     async fn recycle(&self, file: &mut JournalFile) -> Outcome {
@@ -235,6 +260,34 @@ impl Flusher {
 
     fn is_running(&self) -> bool {
         self.offline().is_none() && self.shared.queue().phase == Phase::Running
+    }
+}
+
+impl Shared {
+    /// Lets the loop wait while the journal fills faster than it is freed.
+    pub(super) async fn keep_pace_with_writeback(&self) {
+        let clock = self.env.clock();
+        loop {
+            let Some(deadline) = self.queue().journaled.held_back_until(clock.now()) else {
+                return;
+            };
+            tokio::select! {
+                biased;
+                () = self.work.notified() => {}
+                () = clock.sleep_until(deadline) => {}
+            }
+        }
+    }
+
+    fn on_writeback_step(&self, step: WritebackStep) {
+        let now = self.env.clock().now();
+        let journaled = &mut self.queue().journaled;
+        let was_held_back = journaled.held_back_until(now).is_some();
+        journaled.on_writeback_step(step, now);
+
+        if was_held_back && journaled.held_back_until(now).is_none() {
+            self.work.notify_one();
+        }
     }
 }
 
