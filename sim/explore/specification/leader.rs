@@ -386,12 +386,21 @@ impl Partition {
     }
 
     fn on_fetched(&mut self, place: usize, fetched: Fetched) {
+        let is_committed = self.registration.isr.contains(&FOLLOWERS[place]);
+
         // Under load a follower is never at the end, but it reaches the end of its last fetch.
         let follower = &mut self.followers[place];
         let reached = [follower.fetched, Some(fetched)].into_iter().flatten();
         let reached = reached.filter(|earlier| fetched.end >= earlier.leader_end);
         follower.caught_up_at = reached.map(|earlier| earlier.at).max().max(follower.caught_up_at);
-        follower.fetched = Some(fetched);
+
+        // A member may take several fetches, and a quarter of the lag, to reach that end.
+        let is_open = |earlier: &Fetched| {
+            fetched.end < earlier.leader_end && self.now.since(earlier.at) < LAG_MAX / 4
+        };
+        let goal = follower.fetched.filter(|earlier| is_committed && is_open(earlier));
+        let Fetched { at, leader_end, .. } = goal.unwrap_or(fetched);
+        follower.fetched = Some(Fetched { at, leader_end, ..fetched });
         self.followers[place].keeps_up = self.keeps_up(place);
 
         // An earlier leader may have committed all that this one had at its election.

@@ -41,15 +41,25 @@ struct FollowerProgress {
 /// The last fetch of a follower.
 #[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
 struct Fetched {
-    at: Instant,
     end: Offset,
     durable_end: Offset,
     /// The last acknowledgement between two fetches. It may have overtaken the fetch up to there.
     announced_end: Offset,
     log_start: Offset,
-    /// The end of the leader's log at that time.
-    leader_end: Offset,
+    goal: Goal,
 }
+
+/// The end of the leader's log at some fetch. A follower that reaches it was caught up at that time.
+#[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
+struct Goal {
+    end: Offset,
+    at: Instant,
+}
+
+/// A member of the ISR has this fraction of `replica.lag.time.max.ms` to reach a goal. Kafka gives
+/// it one fetch, so producers with many batches in flight push out a follower that is only a moment
+/// behind. With the whole time, one slow follower could hold them back for ever.
+const GOAL_TIME_PARTS: u32 = 4;
 
 /// The state of a follower, from its fetch. The caller has checked that its log does not diverge from ours.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -255,7 +265,11 @@ impl Leader {
     ) {
         let known = self.followers.iter_mut().find(|follower| follower.id == fetch.replica);
         if let Some(follower) = known {
-            follower.on_fetch(fetch, log_end, now);
+            // The high watermark waits for a replica that is about to join, so that one must be near.
+            let is_member = self.isr.committed().contains(&follower.id);
+            let goal_time = if is_member { lag_max / GOAL_TIME_PARTS } else { Duration::ZERO };
+
+            follower.on_fetch(fetch, Goal { end: log_end, at: now }, goal_time);
             follower.is_caught_up = follower.has_caught_up(log_end, lag_max, now);
         }
     }
@@ -343,16 +357,19 @@ impl FollowerProgress {
         self.active_epoch = epoch;
     }
 
-    fn on_fetch(&mut self, fetch: &FollowerState, leader_end: Offset, now: Instant) {
+    /// `newest` is the present end of the leader's log. An earlier goal stays for `goal_time`.
+    fn on_fetch(&mut self, fetch: &FollowerState, newest: Goal, goal_time: Duration) {
         assert!(fetch.durable_end <= fetch.fetch_offset, "nothing unwritten is durable");
-        // The follower has all records now, or had all records at its last fetch. Under load it is never
-        // durable up to there, but it stops fetching when its sync takes long.
-        let caught_up_at = match self.fetched {
-            _ if fetch.fetch_offset >= leader_end => Some(now),
-            Some(last) if fetch.fetch_offset >= last.leader_end => Some(last.at),
-            _ => None,
-        };
-        self.caught_up_at = self.caught_up_at.max(caught_up_at);
+
+        // Under load the follower is never durable up to its goal, but it stops fetching when its
+        // sync takes long.
+        let earlier = self.fetched.map(|last| last.goal);
+        let is_reached = |goal: &Goal| fetch.fetch_offset >= goal.end;
+        let reached = [Some(newest), earlier].into_iter().flatten().find(is_reached);
+        self.caught_up_at = self.caught_up_at.max(reached.map(|goal| goal.at));
+
+        let is_open = |goal: &Goal| !is_reached(goal) && newest.at.since(goal.at) < goal_time;
+        let goal = earlier.filter(is_open).unwrap_or(newest);
 
         // An acknowledgement may have overtaken this fetch. It never counts for a later one, nor
         // for a follower that has lost records since.
@@ -363,12 +380,11 @@ impl FollowerProgress {
 
         self.fetched_epoch = fetch.broker_epoch;
         self.fetched = Some(Fetched {
-            at: now,
             end: fetch.fetch_offset,
             durable_end: fetch.durable_end.max(announced_end),
             announced_end: Offset(0),
             log_start: fetch.log_start,
-            leader_end,
+            goal,
         });
     }
 

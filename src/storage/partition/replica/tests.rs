@@ -80,6 +80,21 @@ fn a_follower_of_an_idle_partition_lags_from_the_next_append_on() {
     assert_eq!(effects(|it| replica.on_tick(LAG_MAX, at(1031), it)), [Effect::AlterPartition]);
 }
 
+/// The leader appends a record each second, and the follower fetches each one `behind` seconds late.
+fn leaves_isr(behind: u64) -> bool {
+    let mut replica = leader_of(&[LOCAL, OTHER], &config(1, 1));
+    (1..200).any(|second| {
+        replica.on_appended(Offset(second as i64), false, at(second), &mut vec![]);
+        fetch(&mut replica, OTHER, second.saturating_sub(behind) as i64, at(second));
+        effects(|out| replica.on_tick(LAG_MAX, at(second), out)).contains(&Effect::AlterPartition)
+    })
+}
+
+#[test]
+fn a_member_that_is_always_several_fetches_behind_stays_unless_that_is_long() {
+    assert_eq!([1, 3, 7, 10, 40].map(leaves_isr), [false, false, false, true, true]);
+}
+
 #[test]
 fn a_follower_that_has_fetched_everything_lags_until_it_has_synced_it() {
     let mut replica = leader_of(&[LOCAL, OTHER], &config(1, 1));
