@@ -112,6 +112,7 @@ macro_rules! drill_table {
             TwinVoter [ThreeControllers, StaticVoters] twin_voter,
             InterruptedCommands [Groups, Transactions] interrupted_commands,
             ReportedFullDisk [OneNode, OneDir] reported_full_disk,
+            BusyNeighbour [TwoSpares] busy_neighbour,
             // New drills go above this line. These four delete all topics.
             InterruptedReassignments [ThreeBrokers, TwoSpares] interrupted_reassignments,
             OldVoter [ThreeControllers] old_voter,

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::produce_request::{PartitionProduceData, ProduceRequest};
 
-use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, batch};
+use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, batch, expect_code};
 use crate::net::link::LinkFault;
 use crate::workload::BROKER_PORT;
 use crate::world::{Kill, id_of};
@@ -13,6 +14,14 @@ use crate::world::{Kill, id_of};
 const SMALL_FETCHES: [(&str, &str); 2] =
     [("replica.fetch.max.bytes", "1000"), ("replica.fetch.response.max.bytes", "10000")];
 const VALUE_BYTES: usize = 800;
+
+const BULK_PARTITIONS: i32 = 16;
+const BULK_VALUE_BYTES: usize = 12_000;
+const LIVE_VALUE_BYTES: usize = 10;
+const ROUND_TRIP: Duration = Duration::from_millis(30);
+/// A record waits for the next fetch, travels, and is acknowledged by one of the next two. The
+/// turns of the bulk partitions would take three times as long.
+const LIVE_ROUNDS_MAX: u32 = 5;
 
 impl Drills {
     /// A follower that is far behind gains on a load that it could carry in sync, over a distant and narrow link.
@@ -25,7 +34,7 @@ impl Drills {
         self.world.kill(follower, Kill::Process);
         within!(self, PATIENCE_MS, self.partition().isr == [id_of(leader)]);
 
-        let request = self.batch_for_each_partition()?;
+        let request = self.batch_for_each_partition(VALUE_BYTES)?;
         for _ in 0..BACKLOG {
             self.call(leader, &request).await?;
         }
@@ -44,6 +53,70 @@ impl Drills {
         Ok(())
     }
 
+    /// A live partition shares its fetcher with partitions whose batches each exceed a response.
+    /// Its commits do not wait for their turns, and they do not starve behind its steady records.
+    pub(super) async fn busy_neighbour(&mut self) -> Outcome {
+        let [leader, follower] = self.two_brokers();
+        self.world.kill(follower, Kill::Process);
+        self.start_with_small_fetches(follower).await?;
+        within!(self, PATIENCE_MS, self.is_healthy());
+
+        let configs = [("min.insync.replicas", "2"), ("max.message.bytes", "100000")];
+        self.create_partitions(1 + BULK_PARTITIONS, &[leader, follower], &configs).await?;
+        self.fill(leader, 2, LIVE_VALUE_BYTES).await?;
+
+        let link = LinkFault::Slow { latency: ROUND_TRIP, bytes_per_second: 100_000_000 };
+        self.world.network.with_links(|links| links.add_fault(0, leader, follower, link));
+        self.set_sync_ms(&[leader, follower], Some(1));
+
+        let outcome = tokio::select! {
+            biased;
+            committed = self.commit_bulk(leader) => committed,
+            failed = self.append_steadily(leader) => failed,
+            failed = self.commit_promptly(leader) => failed,
+        };
+
+        self.set_sync_ms(&[leader, follower], None);
+        self.heal_links();
+        outcome
+    }
+
+    /// Commits two large batches in each partition but the first.
+    async fn commit_bulk(&self, leader: usize) -> Outcome {
+        let mut request = self.batch_for_each_partition(BULK_VALUE_BYTES)?;
+        request.topic_data[0].partition_data.remove(0);
+        self.call(leader, &request).await?;
+
+        let response = self.call(leader, &ProduceRequest { acks: -1, ..request }).await?;
+        let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+        partitions.try_for_each(|partition| {
+            expect_code("Produce of a bulk partition", partition.error_code, ErrorCode::None)
+        })
+    }
+
+    /// Gives the first partition records for each response to the follower. Only a failure ends it.
+    async fn append_steadily(&self, leader: usize) -> Outcome {
+        loop {
+            let records = batch(None, self.now_ms() as i64, LIVE_VALUE_BYTES);
+            let request = ProduceRequest { acks: 1, ..self.produce_request(0, records)? };
+            self.call(leader, &request).await?;
+            self.sleep(ROUND_TRIP.as_millis() as u64 / 3).await;
+        }
+    }
+
+    /// Commits one record after another in the first partition. Only a failure or a delay ends it.
+    async fn commit_promptly(&self, leader: usize) -> Outcome {
+        loop {
+            let begun = self.world.now();
+            self.fill(leader, 1, LIVE_VALUE_BYTES).await?;
+
+            let took = self.world.now() - begun;
+            if took > LIVE_ROUNDS_MAX * ROUND_TRIP {
+                return Err(format!("a live record has waited {took:?} behind bulk partitions"));
+            }
+        }
+    }
+
     /// A follower is cut off when it has fetched a batch, and not yet synced it. No further record comes.
     pub(super) async fn unsynced_follower(&mut self) -> Outcome {
         let [leader, follower] = self.two_brokers();
@@ -54,7 +127,7 @@ impl Drills {
         self.fill(leader, 1, 10).await?;
 
         self.set_sync_ms(&[follower], Some(800));
-        self.call(leader, &self.batch_for_each_partition()?).await?;
+        self.call(leader, &self.batch_for_each_partition(VALUE_BYTES)?).await?;
         self.sleep(100).await;
         self.break_links(leader, &LinkFault::Cut { port: Some(BROKER_PORT) }, true);
         self.set_sync_ms(&[follower], None);
@@ -73,9 +146,9 @@ impl Drills {
         Ok(())
     }
 
-    fn batch_for_each_partition(&self) -> Outcome<ProduceRequest> {
+    fn batch_for_each_partition(&self, value_bytes: usize) -> Outcome<ProduceRequest> {
         let mut request =
-            self.produce_request(0, batch(None, self.now_ms() as i64, VALUE_BYTES))?;
+            self.produce_request(0, batch(None, self.now_ms() as i64, value_bytes))?;
         let partitions = &mut request.topic_data[0].partition_data;
         let first = partitions.remove(0);
         partitions

@@ -111,6 +111,8 @@ enum RequestKind {
 #[derive(Clone, Copy, Debug)]
 pub struct PartitionOutcome {
     pub has_records: bool,
+    /// The reader lacked only a few records, or none.
+    pub had_little: bool,
     pub failed: bool,
     /// The response has a diverging epoch or a preferred replica, so it must be sent.
     pub has_redirect: bool,
@@ -132,6 +134,8 @@ struct CachedPartition {
     target: RequestedPartition,
     high_watermark: Offset,
     log_start: Offset,
+    /// What the last read has found. False before the first one.
+    had_little: bool,
     /// Set while the partition is idle.
     watched: Option<Watched>,
 }
@@ -198,6 +202,11 @@ impl FetchSession {
         Some(cached.target.clone())
     }
 
+    /// Whether the last read of the partition at `place` has found little to send.
+    pub(crate) fn had_little(&self, place: Place) -> bool {
+        self.partitions.get(&place).is_some_and(|cached| cached.had_little)
+    }
+
     /// Stores a result. With `watched` the partition is idle. Returns whether the response must include it.
     pub fn on_read(
         &mut self,
@@ -210,6 +219,7 @@ impl FetchSession {
         cached.target.name.clone_from(&target.name);
         cached.high_watermark = if outcome.failed { UNKNOWN } else { outcome.high_watermark };
         cached.log_start = outcome.log_start;
+        cached.had_little = outcome.had_little;
         if outcome.has_records && matches!(self.request, RequestKind::Incremental { .. }) {
             let cached = self.partitions.remove(&place).expect("looked up above");
             self.push(cached);
@@ -251,8 +261,13 @@ impl FetchSession {
     fn set(&mut self, target: RequestedPartition) {
         let topic = self.places.get(&target.key.topic);
         let Some(&place) = topic.and_then(|places| places.get(&target.key.partition)) else {
-            let (high_watermark, log_start) = (UNKNOWN, UNKNOWN);
-            let cached = CachedPartition { target, high_watermark, log_start, watched: None };
+            let cached = CachedPartition {
+                target,
+                high_watermark: UNKNOWN,
+                log_start: UNKNOWN,
+                had_little: false,
+                watched: None,
+            };
             return self.push(Box::new(cached));
         };
         let cached = self.partitions.get_mut(&place).expect("every key has its place");

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::limits::{FetchLimits, TopicCheck, may_replicate};
+use self::order::Turn;
 use crate::api::RequestContext;
 use crate::broker::fetch_sessions::{
     FetchSession, PartitionKey, PartitionOutcome, Place, Reader, RequestedPartition, TopicKey,
@@ -46,6 +47,7 @@ use crate::types::{Instant, LeaderEpoch, NodeId, Offset, TopicIdPartition};
 use bytes::Bytes;
 
 pub(super) mod limits;
+mod order;
 
 const UNKNOWN: Offset = Offset(-1);
 const FOLLOWER_WAIT_MIN: Duration = Duration::from_millis(10);
@@ -95,6 +97,8 @@ pub struct PartitionRead {
     pub is_in_sync: bool,
     /// The follower has to wait for records that are there.
     is_held_back: bool,
+    /// The reader lacks only a few records, or none, whether or not it gets them.
+    has_little: bool,
 }
 
 impl PartitionRead {
@@ -137,6 +141,7 @@ impl PartitionRead {
             is_throttled: false,
             is_in_sync: false,
             is_held_back: false,
+            has_little: false,
         }
     }
 
@@ -157,6 +162,7 @@ impl PartitionRead {
     fn outcome(&self) -> PartitionOutcome {
         PartitionOutcome {
             has_records: self.len > 0,
+            had_little: self.has_little,
             failed: self.error != ErrorCode::None,
             has_redirect: self.has_redirect(),
             high_watermark: self.high_watermark,
@@ -230,9 +236,7 @@ pub async fn read_partitions(
         let found = reading.partitions.iter().filter_map(|active| active.partition.as_ref());
         ctx.client.record.on_read(found.map(|partition| partition.topic_id));
     }
-    for index in 0..reading.partitions.len() {
-        reading.read(index).await;
-    }
+    reading.read_in_order(session).await;
     let mut wait_max = limits.wait_max;
     if reading.awaits_store() {
         wait_max = wait_max.max(Duration::from_millis(
@@ -414,7 +418,7 @@ impl<'a> FetchRead<'a> {
                 self.partitions.push(ActivePartition::new(place, target, found));
                 self.partitions.len() - 1
             });
-            self.read(index).await;
+            self.read(index, Turn::Ordinary).await;
 
             let active = &mut self.partitions[index];
             active.watched = active.watch(&session.watch);
@@ -463,7 +467,7 @@ impl<'a> FetchRead<'a> {
     }
 
     /// Reads one partition, or reads it again. It may use the bytes that the other partitions do not need.
-    async fn read(&mut self, index: usize) {
+    async fn read(&mut self, index: usize, turn: Turn) {
         let ActivePartition { partition, target, served: before, .. } = &self.partitions[index];
         let Some(partition) = partition else { return };
         self.bytes -= u64::from(before.len);
@@ -471,6 +475,7 @@ impl<'a> FetchRead<'a> {
         let mut params = self.limits.params(target, self.bytes);
         // A partition that is read again keeps what it had.
         params.at_least_one |= self.at_least_one == Some(index);
+        turn.limit(&mut params);
 
         let has_given_up = self.misfits >= MISFITS_MAX || self.oversized >= OVERSIZED_MAX;
         let is_full = has_given_up && !params.at_least_one;
@@ -504,6 +509,7 @@ impl<'a> FetchRead<'a> {
             self.misfits += usize::from(lacks_room);
             self.oversized += usize::from(!lacks_room);
         }
+        turn.judge(&mut served, target, self.limits);
         self.limits.redirect_or_hold_back(partition, target, &mut served);
         if params.at_least_one && served.len > 0 {
             self.at_least_one = Some(index);
@@ -606,6 +612,7 @@ async fn read(
         is_throttled: false,
         is_in_sync: false,
         is_held_back: false,
+        has_little: false,
     })
 }
 

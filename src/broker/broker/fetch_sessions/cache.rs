@@ -349,6 +349,7 @@ mod tests {
     fn quiet() -> PartitionOutcome {
         PartitionOutcome {
             has_records: false,
+            had_little: true,
             failed: false,
             has_redirect: false,
             high_watermark: Offset(5),

@@ -25,6 +25,7 @@ mod forwarding;
 mod group_metrics;
 mod growth;
 mod missed_removals;
+mod neighbours;
 mod old_disks;
 mod old_levels;
 mod on_demand;

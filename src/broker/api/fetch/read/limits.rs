@@ -9,6 +9,7 @@ use crate::api::RequestContext;
 use crate::broker::fetch_sessions::{Reader, RequestedPartition, TopicKey};
 use crate::config::listener::ListenerRole;
 use crate::config::value::ReplicaSelector;
+use crate::env::Env;
 use crate::metadata::authorizer::Access;
 use crate::metadata::image::MetadataImage;
 use crate::partition::Partition;
@@ -19,6 +20,7 @@ use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::fetch_request::FetchRequest;
 use crate::security::acl::Operation;
 use crate::to_code::ToCode;
+use crate::types::bound::Bound;
 use crate::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicIdPartition};
 
 const READ_COMMITTED: i8 = 1;
@@ -27,7 +29,11 @@ const RACKS_SINCE: i16 = 11;
 pub struct FetchLimits {
     pub reader: Reader,
     pub(super) access: Access,
-    bytes_max: u32,
+    pub(super) bytes_max: u32,
+    /// A partition with fewer bytes to send has little. The follower's journal takes those.
+    pub(super) little_bytes: u32,
+    /// The follower's disk has enough bulk. It says so by a negative `max_bytes`.
+    pub(super) wants_only_little: bool,
     pub(super) bytes_min: u64,
     pub(super) wait_max: Duration,
     /// Followers that are behind get nothing now from throttled partitions.
@@ -44,12 +50,18 @@ pub struct FetchLimits {
 impl FetchLimits {
     pub fn of(ctx: &RequestContext, request: &FetchRequest, access: Access) -> FetchLimits {
         let config = &ctx.broker.settings().config;
-        let bytes_max = request.max_bytes.min(config.fetch_max_bytes).max(0) as u32;
         // Up to version 14 the replica id is a field of its own.
         let replica = NodeId(request.replica_id.max(request.replica_state.replica_id));
         let epoch = request.replica_state.replica_epoch;
         let broker_epoch = (epoch >= 0).then_some(BrokerEpoch(epoch));
         let is_follower = replica.0 >= 0;
+
+        let wants_only_little = is_follower && request.max_bytes < 0;
+        let requested =
+            if wants_only_little { request.max_bytes.saturating_neg() } else { request.max_bytes };
+        let wait_max_ms = if wants_only_little { 0 } else { request.max_wait_ms.max(0) };
+        let bytes_max = requested.min(config.fetch_max_bytes).max(0) as u32;
+
         let reader = Reader {
             follower: is_follower.then_some(FollowerId { replica, broker_epoch }),
             is_unauthorized: is_follower && !may_replicate(ctx, replica, &access),
@@ -66,9 +78,11 @@ impl FetchLimits {
             reader,
             access,
             bytes_max,
+            little_bytes: ctx.broker.env().bound(Bound::JournaledLogBytes) as u32,
+            wants_only_little,
             // A response never has more than the maximum, so waiting for more would not end.
             bytes_min: (request.min_bytes.max(0) as u64).min(u64::from(bytes_max)),
-            wait_max: Duration::from_millis(request.max_wait_ms.max(0) as u64),
+            wait_max: Duration::from_millis(wait_max_ms as u64),
             must_wait: is_follower && ctx.broker.throttles_followers(),
             leader: ctx.broker.node(),
             unsynced: request
