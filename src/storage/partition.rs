@@ -377,13 +377,19 @@ impl Partition {
             let mut state = self.lock();
             // Another thread may have truncated the log.
             end = end.min(state.log.end());
-            if state.replica.acked_end() >= end || state.unavailable.is_some() {
+            if state.is_acked_to(end) {
                 return Poll::Ready(());
             }
             state.waiters.register(&mut waiter, cx.waker());
             Poll::Pending
         };
         poll_fn(poll).await;
+    }
+
+    /// Whether `wait_until_acked_to` would return at once.
+    #[doc(hidden)]
+    pub fn is_acked_to(&self, end: Offset) -> bool {
+        self.lock().is_acked_to(end)
     }
 
     /// Ready when the partition has changed since a read at `version`: there are more records, a new
@@ -431,6 +437,11 @@ impl Partition {
 }
 
 impl State {
+    /// Whether the records below `end` are as durable as they will get.
+    fn is_acked_to(&self, end: Offset) -> bool {
+        self.replica.acked_end() >= end.min(self.log.end()) || self.unavailable.is_some()
+    }
+
     /// Whether the files of the log are not ours any more, or will not be soon.
     fn is_deleted(&self) -> bool {
         match self.unavailable {

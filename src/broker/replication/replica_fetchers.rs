@@ -18,6 +18,7 @@ use std::time::Duration;
 use ottla_base::{debug, info, warn};
 use tokio::sync::Notify;
 
+use self::backlog::{Backlog, BacklogLimits, Demand, Round, Step};
 use self::failures::FailedPartitions;
 use self::fetcher_id::{FetcherId, Progress, choose_lane, fetchers_by_default};
 use self::lane_shares::{LaneShares, ResponseLimits};
@@ -25,7 +26,7 @@ use self::response::{
     accepts_durable_ends, large_partitions, leader_offsets, partitions_of, record_bytes,
 };
 use self::session::FollowerSession;
-use self::syncing::{Acknowledgements, Ahead, Backlog, LogEnds, Round};
+use self::syncing::{Acknowledgements, Ahead};
 use crate::client::CallError;
 use crate::client::pool::Peer;
 use crate::config::settings::Settings;
@@ -49,9 +50,10 @@ use crate::storage::throttle::ReplicationThrottle;
 use crate::types::cold::ColdCollect;
 use crate::types::partition_map::PartitionMap;
 use crate::types::retry_warning::RetryWarning;
-use crate::types::{NodeId, TopicIdPartition};
+use crate::types::{NodeId, Offset, TopicIdPartition};
 
 mod apply;
+mod backlog;
 mod failures;
 mod fetcher_id;
 mod lane_shares;
@@ -105,6 +107,22 @@ struct FollowedPartitions {
 
 /// The active partitions of one round, with their fetch parameters.
 type Fetching = BTreeMap<TopicIdPartition, (Arc<Partition>, ReplicaFetch)>;
+
+/// Where a round has left a replica whose records are not all durable.
+#[derive(Clone)]
+struct LogEnd {
+    partition: Arc<Partition>,
+    end: Offset,
+}
+
+/// What a task keeps from one round to the next.
+#[derive(Default)]
+struct Rounds {
+    session: FollowerSession,
+    backlog: Backlog<LogEnd>,
+    /// What the last round has found for the next one.
+    demand: Option<Demand>,
+}
 
 struct Fetchers {
     tasks: BTreeMap<FetcherId, Arc<Followed>>,
@@ -229,12 +247,12 @@ impl ReplicaFetchers {
         }
     }
 
-    /// The most bytes of the task's next response. As in Kafka, each task that the user has asked
-    /// for gets a whole one.
-    fn response_bytes_max(&self, followed: &Followed, settings: &Settings) -> i32 {
+    /// The most bytes that the options allow for the task's next response. As in Kafka, each task
+    /// that the user has asked for may get a whole one.
+    fn response_bytes_max(&self, followed: &Followed, settings: &Settings) -> usize {
         let config = &settings.config;
         if is_count_set(settings) {
-            return config.replica_fetch_response_max_bytes;
+            return config.replica_fetch_response_max_bytes as usize;
         }
 
         let limits = ResponseLimits {
@@ -242,7 +260,7 @@ impl ReplicaFetchers {
             partition_bytes: config.replica_fetch_max_bytes as usize,
             lanes: self.count(settings) as usize,
         };
-        followed.shares().bytes_max(followed.id.lane, limits) as i32
+        followed.shares().bytes_max(followed.id.lane, limits)
     }
 
     fn fetchers(&self) -> NodeGuard<'_, Fetchers> {
@@ -342,13 +360,13 @@ impl ReplicaFetchers {
 
     async fn fetch_from(self: &Arc<Self>, leader: NodeId, followed: &Followed) {
         let clock = self.cluster.env.clock().clone();
-        let (mut session, mut warning) = (FollowerSession::default(), RetryWarning::default());
-        let mut backlog = Backlog::default();
+        let mut rounds = Rounds::default();
+        let mut warning = RetryWarning::default();
         loop {
             if followed.partitions().all.is_empty() {
-                backlog = Backlog::default();
+                rounds.backlog = Backlog::default();
                 followed.shares().on_stopped(followed.id.lane);
-                session.reset();
+                rounds.session.reset();
                 warning.on_success();
                 self.cluster.peers.free_buffer(leader, PURPOSE, followed.id.connection());
                 followed.changed.notified().await;
@@ -358,9 +376,7 @@ impl ReplicaFetchers {
             // A round must not be cancelled: each partition that began a fetch needs its result.
             let round = match self.cluster.address_of(leader) {
                 Some(address) => {
-                    let round = self
-                        .fetch_round((leader, &address), (&mut session, &mut backlog), followed)
-                        .await;
+                    let round = self.fetch_round((leader, &address), &mut rounds, followed).await;
                     round.map_err(|error| format!("{address}: {error}"))
                 }
                 None => {
@@ -433,6 +449,7 @@ impl ReplicaFetchers {
         session: &mut FollowerSession,
         followed: &Followed,
         ahead: Ahead,
+        demand: Demand,
     ) -> (FetchRequest, Fetching) {
         let settings = self.cluster.settings();
         let (config, (session_id, session_epoch)) = (&settings.config, session.next_request());
@@ -441,10 +458,13 @@ impl ReplicaFetchers {
                 replica_id: self.cluster.node.0,
                 replica_epoch: self.cluster.epoch().0,
             },
-            max_wait_ms: self.wait_max_ms(followed, ahead),
+            max_wait_ms: match demand {
+                Demand::Any { .. } => self.wait_max_ms(followed, ahead),
+                Demand::Little { .. } => 0,
+            },
             is_impaired: self.storage.is_impaired(&self.storage.directories[followed.id.directory]),
             min_bytes: config.replica_fetch_min_bytes,
-            max_bytes: self.response_bytes_max(followed, &settings),
+            max_bytes: demand.to_max_bytes(),
             session_id,
             session_epoch,
             ..FetchRequest::default()
@@ -536,7 +556,7 @@ impl ReplicaFetchers {
     async fn fetch_round(
         self: &Arc<Self>,
         (leader_id, leader): (NodeId, &Peer),
-        (session, backlog): (&mut FollowerSession, &mut Backlog),
+        Rounds { session, backlog, demand: next_demand }: &mut Rounds,
         followed: &Followed,
     ) -> Result<Option<Duration>, String> {
         if self.cluster.settings().config.object_store_url.is_some() {
@@ -551,13 +571,19 @@ impl ReplicaFetchers {
             false if !backlog.is_empty() => Ahead::OneRound,
             _ => Ahead::Never,
         };
-        let (request, mut fetching) = self.begin_round(leader_id, session, followed, ahead);
+
+        // The leader of a new session may be another program, which would not understand `Little`.
+        let demand = next_demand.take().filter(|_| ahead == Ahead::Freely).unwrap_or_else(|| {
+            Demand::Any { bytes: self.response_bytes_max(followed, &self.cluster.settings()) }
+        });
+        let (request, mut fetching) = self.begin_round(leader_id, session, followed, ahead, demand);
         if session.is_empty() {
             session.reset();
             followed.shares().on_stopped(followed.id.lane);
             return Ok(Some(METADATA_BACKOFF));
         }
 
+        let begun_at = self.cluster.env.clock().now();
         let error = match self.send_fetch(leader, followed, &request, &fetching, ahead).await {
             Ok(response) if response.error_code == 0 => {
                 self.cluster.on_heard(leader_id);
@@ -565,15 +591,20 @@ impl ReplicaFetchers {
                 session.first_epoch = self.cluster.env.first_value(Counter::SessionEpoch) as i32;
                 session.on_response(response.session_id);
                 let bytes = partitions_of(&response).map(record_bytes).sum();
-                followed.shares().on_response(followed.id.lane, bytes);
+                if let Demand::Any { .. } = demand {
+                    followed.shares().on_response(followed.id.lane, bytes);
+                }
                 let ahead = self.ahead_after(&response, session, bytes);
                 let large = large_partitions(&response, self.large_bytes());
 
                 self.activate_answered(&response, session, followed, &mut fetching);
                 self.apply_response((leader, followed), session, response, &fetching).await;
-                let round =
-                    Round { ends: self.sort_partitions(followed, &fetching, &large), bytes, ahead };
-                self.end_round(followed, &fetching, backlog, round).await;
+                let ends = self.sort_partitions(followed, &fetching, &large);
+                let ended_at = self.cluster.env.clock().now();
+                backlog.on_round(Round { ends, bytes, demand, begun_at, ended_at });
+
+                *next_demand = Some(self.wait_for_disk(followed, backlog, ahead).await);
+                self.make_log_starts_durable(&fetching).await;
                 return Ok(None);
             }
             Ok(response) => {
@@ -638,14 +669,14 @@ impl ReplicaFetchers {
         followed: &Followed,
         fetching: &Fetching,
         large: &BTreeSet<TopicIdPartition>,
-    ) -> LogEnds {
+    ) -> Vec<LogEnd> {
         let is_in_isr = |&(topic, index): &TopicIdPartition| {
             let image = self.cluster.image();
             let known = image.topic_by_id(topic).and_then(|topic| topic.partition(index));
             known.is_some_and(|partition| partition.isr.contains(&self.cluster.node))
         };
 
-        let mut unsynced = LogEnds::new();
+        let mut unsynced = Vec::new();
         for (id, (partition, fetch)) in fetching {
             let (end, lag) = partition.follower_progress();
             let progress = match lag {
@@ -657,26 +688,45 @@ impl ReplicaFetchers {
             if !followed.id.keeps(progress) {
                 self.hand_to_twin(followed, partition);
             } else if fetch.durable_end < end {
-                unsynced.push((partition.clone(), end));
+                unsynced.push(LogEnd { partition: partition.clone(), end });
             }
         }
         unsynced
     }
 
-    /// Waits until the next round may begin.
-    async fn end_round(
+    /// Waits until the next round may begin, and returns what it should ask for.
+    async fn wait_for_disk(
         &self,
         followed: &Followed,
-        fetching: &Fetching,
-        backlog: &mut Backlog,
-        round: Round,
-    ) {
-        let bytes_max = self.response_bytes_max(followed, &self.cluster.settings()) as usize / 2;
-        let now = self.cluster.env.clock().now();
-        for (partition, end) in backlog.on_round(round, bytes_max, now) {
-            partition.wait_until_acked_to(end).await;
-        }
+        backlog: &mut Backlog<LogEnd>,
+        ahead: Ahead,
+    ) -> Demand {
+        let settings = self.cluster.settings();
+        let limits = BacklogLimits {
+            partition_bytes: settings.config.replica_fetch_max_bytes as usize,
+            response_bytes: self.response_bytes_max(followed, &settings),
+            sync_time: self.storage.directories[followed.id.directory].flusher.latest_sync_time(),
+            ahead,
+            is_live: !followed.id.catches_up,
+        };
 
+        let clock = self.cluster.env.clock();
+        let is_durable = |log: &LogEnd| log.partition.is_acked_to(log.end);
+        loop {
+            let (log, time_max) = match backlog.next_step(limits, is_durable, clock.now()) {
+                Step::Fetch(demand) => return demand,
+                Step::WaitFor { end, time_max } => (end, time_max),
+            };
+
+            let durable = log.partition.wait_until_acked_to(log.end);
+            match time_max {
+                Some(time_max) => _ = clock.timeout(time_max, durable).await,
+                None => durable.await,
+            }
+        }
+    }
+
+    async fn make_log_starts_durable(&self, fetching: &Fetching) {
         let replicas = fetching.values().map(|(partition, _)| partition);
         let deleted: Vec<_> = replicas.filter(|it| it.has_pending_log_start()).cloned().collect();
         if !deleted.is_empty() {

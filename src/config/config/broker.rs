@@ -354,7 +354,8 @@ options! {
     replica_fetch_min_bytes: i32 = "1" in at_least(0), "replica.fetch.min.bytes", ReadOnly;
     /// The most bytes of one partition in a follower's fetch. The first batch may be larger.
     replica_fetch_max_bytes: i32 = "1048576" in at_least(0), "replica.fetch.max.bytes", ReadOnly;
-    /// The most bytes in one response to a follower.
+    /// The most bytes in one response to a follower, which may exceed this by one batch. A follower
+    /// asks for less while its disk is slow to sync them.
     replica_fetch_response_max_bytes: i32 = "10485760" in at_least(0),
         "replica.fetch.response.max.bytes", ReadOnly;
     /// How many connections copy the partitions of each leader side by side. At most 256 are used. Unless it is set, a node has one for each four cores, up to eight.

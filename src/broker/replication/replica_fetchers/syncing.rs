@@ -2,11 +2,9 @@
 //!
 //! The fetcher does not wait for their sync. Its next request says how far each partition is
 //! durable, and [`Acknowledgements`] tells the leader of the rest while that request waits there.
-//! [`Backlog`] bounds how far the fetcher gets ahead of its disk.
+//! `backlog` bounds how far the fetcher gets ahead of its disk.
 
-use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -15,11 +13,7 @@ use crate::partition::Partition;
 use crate::partition::follower::ReplicaFetch;
 use crate::partition::waiters::WaiterId;
 use crate::peers::peer_call::{DurableEnd, DurableEnds, PeerCall};
-use crate::types::{BrokerEpoch, Instant, NodeId, Offset};
-
-/// The leader takes each fetch at its end for a sign that the follower keeps up. So a follower
-/// whose disk hangs must stop fetching, or it would stay in the ISR.
-const AHEAD_TIME_MAX: Duration = Duration::from_millis(250);
+use crate::types::{BrokerEpoch, NodeId, Offset};
 
 /// A larger frame would need memory of the pool for large requests, which the fetch may hold.
 const ENDS_PER_NOTICE_MAX: usize = 64;
@@ -32,49 +26,6 @@ pub(super) enum Ahead {
     /// Only the next fetch can acknowledge the running sync, so the one between must not wait.
     OneRound,
     Freely,
-}
-
-/// The log ends after one round.
-pub(super) type LogEnds = Vec<(Arc<Partition>, Offset)>;
-
-#[derive(Default)]
-pub(super) struct Backlog {
-    /// The fetcher waits for these ends when it has got too far beyond them.
-    mark: LogEnds,
-    marked_at: Instant,
-    bytes_since_mark: usize,
-}
-
-/// What a round has left unsynced.
-pub(super) struct Round {
-    pub ends: LogEnds,
-    pub bytes: usize,
-    pub ahead: Ahead,
-}
-
-impl Backlog {
-    pub fn is_empty(&self) -> bool {
-        self.mark.is_empty()
-    }
-
-    /// Returns the ends that must be durable before the next round.
-    pub fn on_round(&mut self, round: Round, bytes_max: usize, now: Instant) -> LogEnds {
-        self.bytes_since_mark += round.bytes;
-        let is_near =
-            self.bytes_since_mark < bytes_max && now.since(self.marked_at) < AHEAD_TIME_MAX;
-        if round.ahead == Ahead::Freely && is_near && !self.is_empty() {
-            return LogEnds::new();
-        }
-
-        let mut due = std::mem::take(self).mark;
-        match round.ahead {
-            Ahead::Never => due.extend(round.ends),
-            Ahead::OneRound | Ahead::Freely => {
-                *self = Backlog { mark: round.ends, marked_at: now, bytes_since_mark: 0 };
-            }
-        }
-        due
-    }
 }
 
 /// The records that one request has not acknowledged.
