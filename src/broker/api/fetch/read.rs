@@ -509,7 +509,7 @@ impl<'a> FetchRead<'a> {
             self.misfits += usize::from(lacks_room);
             self.oversized += usize::from(!lacks_room);
         }
-        turn.judge(&mut served, target, self.limits);
+        turn.check(&mut served, target, self.limits);
         self.limits.redirect_or_hold_back(partition, target, &mut served);
         if params.at_least_one && served.len > 0 {
             self.at_least_one = Some(index);

@@ -214,25 +214,25 @@ impl<E: Clone> Backlog<E> {
     /// Each step begins at the size that the round has asked for. So the rounds that have met the
     /// same queue change the size only once.
     fn learn_from(&mut self, round: &Round<E>, limits: BacklogLimits) {
-        let Demand::Any { bytes: asked } = round.demand else { return };
+        let Demand::Any { bytes: requested } = round.demand else { return };
 
         let tolerated = limits.tolerated_time(round.ended_at.since(round.begun_at));
         let is_late = self.unsynced_at.since(round.ended_at) > tolerated;
         if is_late {
-            self.response_bytes = self.response_bytes.min(asked / 2);
-        } else if round.bytes >= asked / 2 {
-            self.response_bytes = self.response_bytes.max(asked + asked / 2);
+            self.response_bytes = self.response_bytes.min(requested / 2);
+        } else if round.bytes >= requested / 2 {
+            self.response_bytes = self.response_bytes.max(requested + requested / 2);
         }
     }
 
     /// A round counts at most as one response of the present size, so the next one can overlap it.
     /// It may be larger by a batch, or because it was asked for before the size fell.
     fn bulk_bytes(&self, response_bytes: usize) -> usize {
-        let counted = |round: &Round<E>| match round.demand {
+        let bulk_of = |round: &Round<E>| match round.demand {
             Demand::Any { .. } => round.bytes.min(response_bytes),
             Demand::Little { .. } => 0,
         };
-        self.rounds.iter().map(counted).sum()
+        self.rounds.iter().map(bulk_of).sum()
     }
 
     /// The unsynced bytes of all rounds but the newest.

@@ -37,7 +37,7 @@ impl Turn {
     }
 
     /// Notes whether the partition has little, and takes back what it must not get before its turn.
-    pub(super) fn judge(
+    pub(super) fn check(
         self,
         served: &mut PartitionRead,
         target: &RequestedPartition,
