@@ -2,6 +2,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import brokers
+import clusters
 import pytest
 from store.conftest import URL
 
@@ -16,6 +17,20 @@ def released(tmp_path: Path) -> Iterator[brokers.Ottla]:
         yield broker.start()
     finally:
         broker.discard()
+
+
+@pytest.fixture(params=["static voters", "dynamic voters"])
+def three_nodes(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[clusters.Cluster]:
+    """A cluster of the release that has not started yet."""
+    options = {**builds.OPTIONS, "min.insync.replicas": 2}
+    made = clusters.Cluster(tmp_path, ["ottla"] * 3, dynamic=request.param == "dynamic voters", options=options)
+    for node in made.nodes.values():
+        node.binary = builds.RELEASED
+    try:
+        yield made
+    finally:
+        print(made.log_tail())
+        made.discard()
 
 
 @pytest.fixture

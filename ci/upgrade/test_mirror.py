@@ -1,44 +1,63 @@
-"""The release ignores `mirror.source`, and would take the records of producers."""
+"""A mirror goes on through an upgrade from the release, which has copied fewer options, and through a rollback."""
 
 import subprocess
 
+import batches
 import brokers
-from clusters import OttlaNode, ask, wait_until
+from clusters import ask
 from commands import ottla
 from mirrors import Mirror
 
 from . import builds
 
 
-def test_the_release_and_a_mirror_exclude_each_other(keep, new_cluster, released, tmp_path):
-    cluster = new_cluster(["ottla"], options=builds.OPTIONS).start()
-    ottla(released, "produce", "orders", stdin="a\nb\n")
-    mirror = keep(Mirror(tmp_path, released.address, cluster.address)).start("orders")
-    mirror.wait_until("the copy", lambda: ottla(cluster, "consume", "orders", "-e", code=None).stdout == "a\nb\n")
+def start_with_release(mirror):
+    command = [builds.RELEASED, *mirror.command("run", "--topics", "orders")[1:]]
+    mirror.process = subprocess.Popen(command, env=mirror.environment, stdin=subprocess.DEVNULL)
 
-    older = keep(OttlaNode(tmp_path / "older", binary=builds.RELEASED))
-    older.port = brokers.free_port()
-    options = cluster.options_of(1, older.directory) | {
-        "process.roles": "broker",
-        "node.id": 2,
-        "listeners": f"PLAINTEXT://{older.address}",
-    }
-    (older.directory / "server.properties").write_text("".join(f"{key}={value}\n" for key, value in options.items()))
 
-    def broker_ids():
-        return sorted(broker["node_id"] for broker in ask(cluster.nodes[1], "Metadata", 4, {"topics": []})["brokers"])
+def test_a_mirror_that_the_release_began_goes_on_and_is_promoted_without_a_question(keep, released, tmp_path):
+    source = keep(brokers.Ottla(tmp_path / "source", builds.OPTIONS)).start()
+    ottla(source, "topic", "create", "orders", "-c", "segment.ms=60000", "-c", "flush.messages=100")
+    ottla(source, "produce", "orders", stdin="a\nb\n")
+    ottla(source, "group", "seek", "billing", "--topic", "orders", "--to", 1)
 
-    with open(older.log, "ab") as log:
-        older.process = subprocess.Popen(older.command(), stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-    refusal = "topic orders is a mirror, which this broker does not know"
-    wait_until(lambda: refusal in cluster.nodes[1].log.read_text(), builds.SECONDS_MAX)
-    assert broker_ids() == [1]
-    older.kill()
-
-    mirror.ask("failover", "orders", "--yes")
+    mirror = keep(Mirror(tmp_path, source.address, released.address))
+    start_with_release(mirror)
+    mirror.wait_for_round("orders")
     mirror.stop()
-    older.start()
-    wait_until(lambda: broker_ids() == [1, 2])
 
-    ottla(released, "produce", "payments", stdin="c\n")
-    mirror.start("payments").wait_for_line("mirror.source needs all brokers: upgrade broker 2")
+    released.stop()
+    released.binary = builds.TODAY
+    released.start()
+    ottla(source, "produce", "orders", stdin="c\n")
+    mirror.start("orders").wait_for_line("orders follows its source: segment.ms=60000")
+
+    assert [row["outcome"] for row in mirror.rows("promote", "orders")] == ["promoted", "offsets copied"]
+    assert ottla(released, "consume", "orders", "-g", "billing", "-e").stdout == "b\nc\n"
+
+
+def test_a_mirror_goes_on_after_a_rollback_and_still_refuses_producers(keep, tmp_path):
+    source = keep(brokers.Ottla(tmp_path / "source", builds.OPTIONS)).start()
+    target = keep(brokers.Ottla(tmp_path / "target", builds.OPTIONS)).start()
+    ottla(source, "topic", "create", "orders", "-c", "segment.ms=60000")
+    ottla(source, "produce", "orders", stdin="a\nb\n")
+
+    def wait_for_copy(values):
+        mirror.wait_until("the copy", lambda: ottla(target, "consume", "orders", "-e", code=None).stdout == values)
+
+    mirror = keep(Mirror(tmp_path, source.address, target.address)).start("orders")
+    wait_for_copy("a\nb\n")
+    mirror.stop()
+
+    target.stop()
+    target.binary = builds.RELEASED
+    target.start()
+
+    data = [{"name": "orders", "partition_data": [{"index": 0, "records": batches.batch()}]}]
+    response = ask(target, "Produce", 9, {"acks": -1, "timeout_ms": 30_000, "topic_data": data})
+    assert "ottla mirror promote" in response["responses"][0]["partition_responses"][0]["error_message"]
+
+    ottla(source, "produce", "orders", stdin="c\n")
+    start_with_release(mirror)
+    wait_for_copy("a\nb\nc\n")

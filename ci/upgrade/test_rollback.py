@@ -1,9 +1,11 @@
-"""The release stays out of a directory that today's build has crashed in, until that is replayed."""
+"""The release opens what today's build has stored, but stays out after a crash until the journal is replayed."""
 
 import brokers
+import clusters
 import pytest
 
 from . import builds, stored
+from .rolling import BusyCluster
 
 
 def test_the_release_changes_no_file_of_a_crashed_node_and_starts_after_a_replay(released: brokers.Ottla) -> None:
@@ -24,3 +26,21 @@ def test_the_release_changes_no_file_of_a_crashed_node_and_starts_after_a_replay
     builds.output(builds.TODAY, "storage", "replay", "--data-dir", released.data)
     released.start()
     data.check()
+
+
+def test_three_nodes_are_rolled_back_one_by_one_under_load(three_nodes: clusters.Cluster) -> None:
+    first, crashed, last = three_nodes.nodes.values()
+    for node in three_nodes.nodes.values():
+        node.binary = builds.TODAY
+
+    def crash_and_replay() -> None:
+        crashed.kill()
+        builds.output(builds.TODAY, "storage", "replay", "--config", crashed.directory / "server.properties")
+
+    with BusyCluster(three_nodes.start()) as busy:
+        busy.replace(first, builds.RELEASED, end=first.stop)
+        busy.replace(crashed, builds.RELEASED, end=crash_and_replay)
+        busy.replace(last, builds.RELEASED, end=last.stop)
+
+        busy.check()
+        builds.output(builds.RELEASED, "cluster", "health", "--wait", "60s", "-b", three_nodes.address)
