@@ -1,6 +1,7 @@
 """Consumer groups with every client: who shares, who takes over, and where they go on."""
 
 import re
+import signal
 import time
 import uuid
 
@@ -218,3 +219,40 @@ def test_a_group_changes_its_protocol_while_it_works(broker, new_topic, member, 
     new.close()
     produce(broker, topic, 20, 4, start=20)
     assert sorted(read([old], 20)) == list(range(20, 40))
+
+
+def test_a_broker_that_stalls_during_rebalances_leaves_no_member_without_its_share(new_broker):
+    """librdkafka gives a heartbeat up after one interval, and its response may have had an assignment."""
+    broker = new_broker({"offsets.topic.num.partitions": 1}, kind="ottla").start()
+    topic = create_topic(broker, 12)
+    config = {"bootstrap.servers": broker.address, "group.protocol": "consumer", "log_level": 0}
+    consumers = []
+
+    def poll(seconds):
+        deadline = time.monotonic() + seconds
+        while time.monotonic() < deadline:
+            for consumer in consumers:
+                consumer.poll(0)
+            time.sleep(0.02)
+
+    def each_has_its_share():
+        poll(0.1)
+        return all(len(consumer.assignment()) == 4 for consumer in consumers)
+
+    try:
+        for _ in range(3):
+            for number in range(8):
+                consumers.append(Consumer(config | {"group.id": f"group-{number}"}))
+                consumers[-1].subscribe([topic])
+
+            for seconds_before_stall in (0.2, 0.4):
+                poll(seconds_before_stall)
+                broker.process.send_signal(signal.SIGSTOP)
+                poll(1.3)
+                broker.process.send_signal(signal.SIGCONT)
+
+        wait_until(each_has_its_share, 120)
+    finally:
+        broker.process.send_signal(signal.SIGCONT)
+        for consumer in consumers:
+            consumer.close()

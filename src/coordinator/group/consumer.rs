@@ -3,7 +3,7 @@
 //! `heartbeat` has the events of members, `classic_member` those of members that speak the older protocol,
 //! `migration` turns a group of one protocol into one of the other. `lookup` resolves regular expressions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use crate::group::assigned::target::Assignment;
 use crate::group::assigned::{AssignedGroup, Member, Protocol};
 use crate::group::classic::CONSUMER;
 use crate::group::kind::GroupKind;
-use crate::group::{GroupConfig, size};
+use crate::group::{GroupConfig, GroupContext, size};
 use crate::metadata::image::MetadataImage;
 use crate::protocol::messages::consumer_group_member_metadata_value::{
     ClassicMemberMetadata, ClassicProtocol, ConsumerGroupMemberMetadataValue,
@@ -54,6 +54,9 @@ pub struct Consumers {
     /// How many members prefer each assignor.
     votes: [usize; Assignor::ALL.len()],
     lookups: Lookups,
+    /// The members that have not yet reported their latest assignment as their own. Not in the log:
+    /// a client asks a new coordinator for everything.
+    unconfirmed: BTreeSet<Text>,
 }
 
 impl ConsumerGroup {
@@ -168,6 +171,10 @@ impl Protocol for Consumers {
     fn unused_key(&self, subscription: &Arc<Subscription>) -> Option<Text> {
         let all = &self.subscriptions;
         subscription.regex.clone().filter(|it| !all.is_used(it) && all.resolved().contains_key(it))
+    }
+
+    fn on_removed(group: &mut ConsumerGroup, id: &Text, _ctx: &mut GroupContext<'_>) {
+        group.kind.unconfirmed.remove(id);
     }
 
     fn set_held(&mut self, id: &Text, partition: &TopicIdPartition, is_held: bool) {

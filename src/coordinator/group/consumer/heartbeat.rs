@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::group::assigned::Protocol;
 use crate::group::assigned::draft::Draft;
 use crate::group::assigned::membership::{Accepted, HeartbeatClient, JOIN, LEAVE};
-use crate::group::assigned::reconcile::{LEFT_FOR_A_WHILE, by_topic, partition_set};
+use crate::group::assigned::reconcile::{LEFT_FOR_A_WHILE, PartitionSet, by_topic, partition_set};
 use crate::group::consumer::record::ConsumerRecord;
 use crate::group::consumer::settings::ConsumerConfig;
 use crate::group::consumer::{ConsumerGroup, Consumers, regex};
@@ -101,11 +101,29 @@ impl ConsumerGroup {
             true => client.new_member_id.clone(),
             false => self.shared_id(&request.member_id),
         };
+        let topics = request.topic_partitions.as_ref();
+        let owned =
+            topics.map(|it| partition_set(it.iter().map(|it| (it.topic_id, &it.partitions))));
+
         let sender = (&member_id, request.instance_id.as_ref());
         let accepted = self.accept_heartbeat(sender, image, first, ctx, |draft, now_ms| {
-            draft.heartbeat(&member_id, request, client, now_ms)
+            draft.heartbeat(&member_id, request, owned.as_ref(), client, now_ms)
         })?;
+
+        self.track_confirmation(&member_id, owned.as_ref(), &accepted);
         Ok(self.response(&member_id, request, &accepted))
+    }
+
+    /// librdkafka gives a heartbeat up after one interval, which is short while a group changes, and
+    /// does not ask for what it has missed. So responses repeat an assignment until it is confirmed.
+    fn track_confirmation(&mut self, id: &Text, owned: Option<&PartitionSet>, accepted: &Accepted) {
+        let assigned = self.members[id].current.assigned.keys();
+
+        if owned.is_some_and(|owned| assigned.eq(owned)) {
+            self.kind.unconfirmed.remove(id);
+        } else if accepted.has_new_assignment {
+            self.kind.unconfirmed.insert(id.clone());
+        }
     }
 
     fn response(
@@ -120,7 +138,8 @@ impl ConsumerGroup {
             && (request.subscribed_topic_names.is_some()
                 || request.subscribed_topic_regex.is_some());
         let current = &self.members[member_id].current;
-        let assignment = (is_full || accepted.has_new_assignment).then(|| {
+        let is_news = accepted.has_new_assignment || self.kind.unconfirmed.contains(member_id);
+        let assignment = (is_full || is_news).then(|| {
             let topics = by_topic(current.assigned.keys()).into_iter();
             let topics =
                 topics.map(|(topic_id, partitions)| TopicPartitions { topic_id, partitions });
@@ -141,13 +160,11 @@ impl Draft<'_, Consumers> {
         &mut self,
         member_id: &Text,
         request: &ConsumerGroupHeartbeatRequest,
+        owned: Option<&PartitionSet>,
         client: &HeartbeatClient,
         now_ms: i64,
     ) -> Result<(), GroupError> {
-        let topics = request.topic_partitions.as_ref();
-        let owned =
-            topics.map(|it| partition_set(it.iter().map(|it| (it.topic_id, &it.partitions))));
-        self.admit(member_id, request.instance_id.as_ref(), request.member_epoch, owned.as_ref())?;
+        self.admit(member_id, request.instance_id.as_ref(), request.member_epoch, owned)?;
         // A static member that joins is a new process, and inherits no option of the last one.
         let is_restart = request.member_epoch == JOIN && request.instance_id.is_some();
         let known = self.members.get(member_id).filter(|_| !is_restart);
@@ -156,7 +173,7 @@ impl Draft<'_, Consumers> {
             self.update_member(member_id, updated(about, request, client))
         };
         self.update_epoch(is_changed);
-        self.advance(member_id, owned.as_ref(), now_ms);
+        self.advance(member_id, owned, now_ms);
         Ok(())
     }
 

@@ -326,6 +326,53 @@ impl Consumer {
 }
 
 #[test]
+fn an_assignment_is_repeated_until_its_member_confirms_it() {
+    let mut world = World::new(CONFIG);
+    let [mut first, mut second] = ["first", "second"].map(|id| Consumer::new(id, &["a"]));
+    world.settle(std::slice::from_mut(&mut first));
+    second.beat(&mut world).unwrap();
+    world.pass(1000);
+
+    // As librdkafka, the member says only what has changed. It also misses a response.
+    let short_request = |member: &Consumer, has_news: bool| ConsumerGroupHeartbeatRequest {
+        rebalance_timeout_ms: -1,
+        subscribed_topic_names: None,
+        topic_partitions: member.request().topic_partitions.filter(|_| has_news),
+        ..member.request()
+    };
+    let miss_and_catch_up = |world: &mut World, member: &mut Consumer| {
+        let missed = world.beat(&short_request(member, true)).unwrap();
+        assert!(missed.assignment.is_some());
+        member.epoch = missed.member_epoch;
+
+        for has_news in [false, true] {
+            let repeated = world.beat(&short_request(member, has_news)).unwrap();
+            assert_eq!(repeated.assignment, missed.assignment);
+        }
+
+        member.beat(world).unwrap();
+        member.apply();
+        for has_news in [true, false] {
+            let response = world.beat(&short_request(member, has_news)).unwrap();
+            member.epoch = response.member_epoch;
+            assert_eq!(response.assignment, None);
+        }
+    };
+
+    miss_and_catch_up(&mut world, &mut first);
+    miss_and_catch_up(&mut world, &mut second);
+    assert_eq!((first.indexes().len(), second.indexes().len()), (2, 2));
+
+    // A member that leaves before it confirms leaves nothing behind.
+    second.leave(&mut world, -1).unwrap();
+    world.pass(1000);
+    first.beat(&mut world).unwrap();
+    assert!(!world.group().unwrap().kind.unconfirmed.is_empty());
+    first.leave(&mut world, -1).unwrap();
+    assert!(world.group().is_none_or(|group| group.kind.unconfirmed.is_empty()));
+}
+
+#[test]
 fn heartbeats_are_frequent_after_a_change_and_slow_down_to_the_configured_interval() {
     let mut world = World::new(CONFIG);
     let mut member = Consumer::new("m1", &["a"]);

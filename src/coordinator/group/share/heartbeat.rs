@@ -94,8 +94,11 @@ impl ShareGroup {
                 Ok(())
             })?;
         let current = &self.members[id].current;
-        // After an error a client sends its topics again, and may have missed an assignment.
-        let is_news = accepted.has_new_assignment || request.subscribed_topic_names.is_some();
+        // A client may have missed an assignment if it has an older epoch, or if it sends its topics
+        // again, as it does after an error.
+        let is_news = accepted.has_new_assignment
+            || request.member_epoch != current.epoch
+            || request.subscribed_topic_names.is_some();
         let assignment = is_news.then(|| {
             let topics = by_topic(current.assigned.keys()).into_iter();
             let topics =

@@ -69,6 +69,29 @@ fn a_partition_is_assigned_once_it_has_state_and_an_added_one_starts_at_0() {
 }
 
 #[test]
+fn a_member_that_has_missed_a_response_gets_its_assignment_again() {
+    let world = &mut World::new();
+    assert_eq!(beat(world, 0, 1), Ok((2, vec![])));
+    succeed(world);
+
+    let image = image(&[("a", A, 1)]);
+    let mut has_assignment = |member_epoch| {
+        let request = ShareGroupHeartbeatRequest {
+            group_id: "g".into(),
+            member_id: "m".into(),
+            member_epoch,
+            subscribed_topic_names: None,
+            ..Default::default()
+        };
+        let response =
+            world.on_event(|it, ctx| it.on_share_heartbeat(&request, &client(), &image, ctx));
+        response.unwrap().assignment.is_some()
+    };
+
+    assert_eq!([2, 2, 3].map(&mut has_assignment), [true, true, false]);
+}
+
+#[test]
 fn a_failed_initialization_is_repeated_whole_and_above_the_epoch_that_fenced_it() {
     let world = &mut World::new();
     beat(world, 0, 2).unwrap();
