@@ -50,6 +50,16 @@ def a_partition_moves_between_consumers(peer):
         _describe(peer, group, "deleted")
 
 
+def a_partition_that_its_consumer_does_not_report_moves_at_once(peer):
+    topic, group, more = peer.create(partitions=2), _group(peer), {"server_assignor": "range"}
+    old = _enter(peer, group, "a", topic, instance_id="a", **more)["member_epoch"]
+    new = _enter(peer, group, "b", topic, "joins too", instance_id="b", **more)["member_epoch"]
+
+    _beat(peer, group, "a", old, "has nothing yet", topic_partitions=[], **more)
+    _beat(peer, group, "b", new, "gets one", **more)
+    _describe(peer, group, "stable")
+
+
 def consumer_heartbeats_that_are_wrong(peer):
     topic = peer.create()
     for version in (0, 1):

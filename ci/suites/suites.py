@@ -80,6 +80,8 @@ class Librdkafka:
     source = WORK / "librdkafka"
     # A test ends at its first failure. These have parts about many different things, which run one by one.
     IN_PARTS = ("0081-admin", "0113-cooperative_rebalance")
+    # With group.protocol=consumer, this part now and then meets the client's races that docs/clients.md describes.
+    RACING_PART = "0113-cooperative_rebalance::u_multiple_subscription_changes"
 
     def __init__(self, protocol):
         self.protocol = protocol
@@ -107,6 +109,9 @@ class Librdkafka:
                 continue
             functions = re.findall(r"^(?:static )?void\s+(\w+)\((.*?)^}", text, re.M | re.S)
             tests += [f"{file.stem}::{name}" for name, body in functions if re.search(r"SUB_TEST(_QUICK)?\(", body)]
+
+        if self.protocol == "consumer":
+            tests.remove(self.RACING_PART)
         return tests
 
     def run(self, test, broker):
