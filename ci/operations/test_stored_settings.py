@@ -164,3 +164,12 @@ def test_a_registry_under_the_key_of_another_program_is_not_ignored_in_silence(n
 
     assert f"{key} has no effect" in ottla(node, *command).stderr
     assert key not in ottla(node, *command, "-X", "schema.registry.url=").stderr
+
+
+def test_health_warns_of_a_former_single_node_whose_options_name_other_controllers(new_broker):
+    node = new_broker().start()
+    node.stop()
+
+    node.settings |= {"process.roles": "broker", "controller.quorum.voters": f"9@127.0.0.1:{brokers.free_port()}"}
+    [warning] = ottla_json(node.start(), "cluster", "health")["warnings"]
+    assert "has not joined the controllers of its options" in warning

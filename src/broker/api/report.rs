@@ -33,6 +33,10 @@ pub(super) async fn serve(ctx: &RequestContext, access: Access) -> DescribeConfi
                 let settings = ctx.broker.settings();
                 report.warnings.extend(second_cluster::warning(&settings.config, &settings.layers));
             }
+            if ctx.broker.cluster().quorum.is_leader() {
+                let settings = ctx.broker.settings();
+                report.warnings.extend(second_cluster::warning_of_leader(&settings.config));
+            }
             report.warnings.extend(durability_warnings(&ctx.broker, &access));
             if access.allows_cluster(Operation::DescribeConfigs) {
                 report.warnings.extend(shared_addresses(&ctx.broker));

@@ -94,6 +94,8 @@ these ends the start with exit code 78. Otherwise it is a warning.
 
 Any other node that names a ZooKeeper and no controllers starts as a cluster of its own, and `ottla cluster health`
 warns of that. It also warns of a single node whose configuration asks for several replicas.
+A former single node stays a cluster of its own, even if its options now make it a broker of other controllers.
+Health warns of that, too. To join them, the node needs new log directories.
 
 A single node starts, with a warning, even if the options about other nodes contradict the rest: for example
 Kafka's `server.properties` together with `--listen` or `--node-id`.

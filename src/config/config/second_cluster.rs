@@ -48,9 +48,27 @@ pub fn warning(config: &BrokerConfig, layers: &Layers) -> Option<String> {
     // The first node of a dynamic quorum waits for the others, and a broker has joined a controller.
     let may_be_stray = config.controller_quorum_bootstrap_servers.is_empty()
         && config.controller_quorum_voters.len() <= 1
-        && config.process_roles.iter().any(|role| role == "controller");
+        && is_controller(config);
     let sign = sign_of_other_nodes(config, layers).filter(|_| may_be_stray)?;
     Some(format!("{sign} suggests other brokers, but this node is a cluster of its own. {REMEDY}"))
+}
+
+/// A line for the health check of a node that leads its quorum.
+///
+/// The voters of a metadata log outrank those of the options. So a former single node goes on alone,
+/// although its options now make it a broker of other controllers.
+#[doc(hidden)]
+pub fn warning_of_leader(config: &BrokerConfig) -> Option<String> {
+    (!is_controller(config)).then(|| {
+        "process.roles has no controller, but the metadata log on this node's disk makes it the \
+         active controller, so it has not joined the controllers of its options. To join them, \
+         start it with new log directories. To keep its topics, give it the role controller again"
+            .to_owned()
+    })
+}
+
+fn is_controller(config: &BrokerConfig) -> bool {
+    config.process_roles.iter().any(|role| role == "controller")
 }
 
 /// Where `zookeeper.connect` is set, if nothing else says how the node finds its cluster.
