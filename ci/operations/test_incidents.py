@@ -48,6 +48,17 @@ def test_a_trim_of_all_records_frees_the_open_segment(node):
     assert ottla(node, "consume", "orders", "-e", "-f", "%o %s\n").stdout == "1 new\n"
 
 
+def test_a_trim_of_a_compacted_topic_says_why_it_is_refused(node):
+    ottla(node.start(), "topic", "create", "prices", "-c", "cleanup.policy=compact")
+    ottla(node, "produce", "prices", "-K", ":", stdin="a:1\n")
+
+    trim = ["topic", "trim", "prices", "--before", "end", "--yes"]
+    assert "Set compact,delete" in ottla(node, *trim, code=1).stderr
+
+    ottla(node, "config", "set", "--topic", "prices", "cleanup.policy=compact,delete")
+    ottla(node, *trim)
+
+
 def test_a_record_after_a_trim_does_not_keep_the_space(keep, tmp_path):
     cluster = keep(Cluster(tmp_path, ["ottla"] * 2)).start()
     ottla(cluster, "topic", "create", "orders", "-p", 1, "-r", 2)

@@ -12,10 +12,12 @@ use ottla_admin::words::{examples, plural};
 use ottla_admin::{self as admin, Admin, options};
 use ottla_base::types::Offset;
 use ottla_base::types::cold::ColdSort;
-use ottla_client::client::Topic;
 use ottla_client::client::offsets::{Isolation, PartitionOffsets, Position};
+use ottla_client::client::{CallError, Topic};
 use ottla_config::config::mirror;
+use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::metadata_response::MetadataResponseTopic;
+use ottla_protocol::wire::Text;
 use serde::Serialize;
 
 use crate::escape::visible;
@@ -24,7 +26,7 @@ use crate::log_dirs::take_tally;
 use crate::output;
 use crate::partitions::{self, Selection, selection};
 use crate::position::{self, target};
-use crate::refusal::{NO_ANSWER, OrFail, Tally, failed, has_partitions};
+use crate::refusal::{NO_ANSWER, OrFail, Tally, failed, has_partitions, refused};
 use crate::session::{Caution, Session};
 use crate::table::size;
 
@@ -257,10 +259,27 @@ impl Trim {
                     client.delete_records(&topic, row.partition, Some(Offset(row.to))).await
                 });
                 let what = format!("records of {name}-{} not deleted", row.partition);
-                tally.add(deleted.await.map(|_| rows.push(row)).map_err(failed(&what)));
+                tally.add(
+                    deleted
+                        .await
+                        .map(|_| rows.push(row))
+                        .map_err(|error| not_trimmed(&what, error)),
+                );
             }
         }
         session.output.rows(&["topic", "partition", "from", "to"], &rows)?;
         tally.finish()
+    }
+}
+
+/// A response to DeleteRecords has no message, so the command supplies the reason.
+fn not_trimmed(what: &str, error: CallError) -> Failure {
+    match error {
+        CallError::ErrorResponse { code: code @ ErrorCode::PolicyViolation } => {
+            let why = "a topic with cleanup.policy=compact cannot be trimmed. Set compact,delete \
+                       first, which also applies its retention";
+            refused(what, code, Some(&Text::from(why)))
+        }
+        _ => failed(what)(error),
     }
 }
