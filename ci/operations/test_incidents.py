@@ -59,6 +59,14 @@ def test_a_trim_of_a_compacted_topic_says_why_it_is_refused(node):
     ottla(node, *trim)
 
 
+def test_a_check_of_all_topics_is_no_refusal_of_a_client(node):
+    ottla(node.start(), "produce", "orders", stdin="a\n")
+    ottla(node, "topic", "describe", "--under-replicated", "--exit-code")
+
+    listed = ottla(node, "client", "list").stdout
+    assert "orders" in listed and "UNKNOWN_TOPIC" not in listed
+
+
 def test_a_record_after_a_trim_does_not_keep_the_space(keep, tmp_path):
     cluster = keep(Cluster(tmp_path, ["ottla"] * 2)).start()
     ottla(cluster, "topic", "create", "orders", "-p", 1, "-r", 2)

@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
+use crate::admin::visibility::ANY_TOPIC;
 use crate::api::RequestContext;
 use crate::api::authorization::TopicRef;
 use crate::api::clients::TopicError;
@@ -128,8 +129,9 @@ fn some_topics(
     if may_create {
         let missing = missing.into_iter().filter(|name| check_name(name).is_ok());
         ctx.create_missing_topics(missing);
-    } else if let Some(&topic) = missing.last() {
-        // A client of a mistyped or deleted topic never gets further than this request.
+    } else if let Some(&topic) = missing.last().filter(|&&name| name != ANY_TOPIC) {
+        // A client of a mistyped or deleted topic never gets further than this request. The commands
+        // ask for `ANY_TOPIC` on purpose.
         let code = ErrorCode::UnknownTopicOrPartition;
         ctx.on_refused(
             ApiKey::Metadata,
