@@ -163,6 +163,7 @@ fn is_definite(code: ErrorCode) -> bool {
             | ErrorCode::UnknownTopicId
             | ErrorCode::OutOfOrderSequenceNumber
             | ErrorCode::InvalidRequiredAcks
+            | ErrorCode::InvalidTopicException
             | ErrorCode::TopicAuthorizationFailed
     )
 }
@@ -201,6 +202,12 @@ mod tests {
         let code = Some(ErrorCode::MessageTooLarge);
         let failed = Some(Outcome::Failed { code });
         assert_eq!(settled(ErrorCode::MessageTooLarge, false, false).0, failed);
+    }
+
+    #[test]
+    fn a_topic_that_takes_no_records_leaves_no_doubt() {
+        let code = ErrorCode::InvalidTopicException;
+        assert_eq!(settled(code, false, false).0, Some(Outcome::Failed { code: Some(code) }));
     }
 
     #[test]
