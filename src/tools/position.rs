@@ -20,7 +20,7 @@ pub const HELP: &str = "\
 Positions:
   start, end                the first record, or after the last; also earliest, latest
   42                        the offset 42
-  -10                       ten records before the end
+  -10                       ten offsets before the end
   +10                       ten records further: than the committed offset for `group seek`,
                             than --offset for --until, and otherwise than the first record
   @2026-01-31T08:00         the first record since then, in UTC unless it ends like +02:00

@@ -154,6 +154,7 @@ fn warn_of(waits: &Waits) {
         brokers = %brokers.join(","),
         "partitions wait for another replica: this broker has restarted, and may lack records that \
          those brokers have. Start them. If one will not return, `ottla cluster unregister NODE` or an \
-         unclean election ends the wait, and gives up records that only it has"
+         unclean election ends the wait, and gives up records that only it has. Consumers then wait \
+         until min.insync.replicas replicas are in sync"
     );
 }

@@ -342,6 +342,7 @@ options! {
     compression_zstd_level: i32 = "3" in between(-131_072, 22),
         "compression.zstd.level", ClusterWide;
     /// The number of in-sync replicas that a write with acks=all needs.
+    /// With fewer, consumers get no new records.
     min_insync_replicas: i32 = "1" in at_least(1), "min.insync.replicas", ClusterWide;
     /// How long the state of an idle producer is kept, to recognize duplicates.
     producer_id_expiration_ms: i32 = "86400000" in at_least(1),

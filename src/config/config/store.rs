@@ -22,7 +22,7 @@ pub(super) const QUARANTINE_MS: Opt = Opt::new("object.store.quarantine.ms", Kin
     .doc("How long a broker waits before it deletes an unused object from the object store, if no retention or deletion explains why the object is unused.");
 pub(super) const CHECK_BYTES: Opt = Opt::new("object.store.check.bytes", Kind::Long, "67108864")
     .range(at_least(0))
-    .doc("About how many bytes of uploaded segments a broker reads back in each object.store.sweep.interval.ms, to find corrupt ones. One broker also reads as many bytes of the backup's newest records.");
+    .doc("About how many bytes of uploaded segments a broker may read back in each object.store.sweep.interval.ms, to find corrupt ones. It checks a partition once in 24 such intervals. One broker also reads as many bytes of the backup's newest records.");
 pub(super) const MERGE_SEGMENTS: Opt = Opt::new("object.store.merge.segments", Kind::Int, "16")
     .range(Range::IntOr { min: 2, max: 256, or: 0 })
     .doc("How many consecutive small segments in the object store are merged into one. With 0 no segments are merged.");
