@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use ottla::metadata::record::MetadataVersion;
+use ottla::metadata::topic::DIRECTORY_UNASSIGNED;
 
 use super::{Prober, QUICK_ROUNDS, RETRY, SLOW_SYNC, Scene, WRITTEN};
 use crate::check::state::log_dir;
@@ -16,8 +17,10 @@ use crate::world::id_of;
 const REPLACED_WITHIN: Duration = Duration::from_secs(6);
 const FENCED_WITHIN: Duration = Duration::from_secs(4);
 const PAUSE: Duration = Duration::from_secs(1);
-/// Until followers have settled, and the controller knows the directories of new replicas.
+/// Until followers have settled, and brokers have begun to report the directories of new replicas.
 const SETTLING: Duration = Duration::from_secs(11);
+/// A seed may shrink a report to one replica, and a broker sends two reports a second.
+const DIRECTORIES_KNOWN_WITHIN: Duration = Duration::from_secs(120);
 
 impl Prober {
     /// Writes go on at their usual speed. The replicas in the node's other directory stay in sync.
@@ -51,6 +54,8 @@ impl Prober {
     pub(super) async fn all_disks_slow(&self) {
         let world = &self.scene.world;
         world.sleep(SETTLING).await;
+        self.wait_for_directories().await;
+
         for node in 0..3 {
             world.disk(node).make_sick(Sickness { dir: SECOND_DIR.into(), sync_time: SLOW_SYNC });
         }
@@ -63,6 +68,21 @@ impl Prober {
                 self.expect(healthy == 2 || partition.isr.len() == 3, || {
                     format!("{healthy} replicas are healthy, and one has left: {partition:?}")
                 });
+            }
+        }
+    }
+
+    /// Until then the controller takes a replica for as healthy as the best directory of its broker.
+    async fn wait_for_directories(&self) {
+        let world = &self.scene.world;
+        let deadline = world.now() + DIRECTORIES_KNOWN_WITHIN;
+
+        for index in 0..3 {
+            while self.partition(WRITTEN, index).directories.contains(&DIRECTORY_UNASSIGNED) {
+                self.expect(world.now() < deadline, || {
+                    format!("a broker has not reported its directory for {WRITTEN}-{index}")
+                });
+                world.sleep(PAUSE).await;
             }
         }
     }
