@@ -77,6 +77,8 @@ impl ShareGroup {
         ctx: &mut GroupContext<'_>,
     ) -> Result<Response, GroupError> {
         let id = &self.shared_id(&request.member_id);
+        let has_missed_response =
+            self.members.get(id).is_some_and(|it| it.current.epoch != request.member_epoch);
         // A client holds nothing that others would have to wait for.
         let owned = PartitionSet::new();
         let accepted =
@@ -94,10 +96,9 @@ impl ShareGroup {
                 Ok(())
             })?;
         let current = &self.members[id].current;
-        // A client may have missed an assignment if it has an older epoch, or if it sends its topics
-        // again, as it does after an error.
+        // After an error a client sends its topics again, and may have missed an assignment.
         let is_news = accepted.has_new_assignment
-            || request.member_epoch != current.epoch
+            || has_missed_response
             || request.subscribed_topic_names.is_some();
         let assignment = is_news.then(|| {
             let topics = by_topic(current.assigned.keys()).into_iter();
