@@ -152,8 +152,9 @@ fn an_ordinary_topic_becomes_tiered_only_for_a_fast_start() {
     let mut machine = machine_with_backup();
     let mut wire = machine.connect();
 
-    // So many bytes become a segment, and are not packed.
-    let written = vec!["x".repeat(500_000); 20];
+    // Half of these bytes are enough to become a segment, and not to be packed. The node's own first
+    // restore point may come at any moment, and divide them.
+    let written = vec!["x".repeat(500_000); 40];
     wire.create("orders", 1, &[]);
     for value in &written {
         wire.append("orders", &[value]);
