@@ -72,7 +72,7 @@ def test_a_topic_that_is_created_again_stops_until_its_copy_fails_over(source, c
     topics.wait_until_copied(mirror.start(topic), source, copy, topic)
 
     ottla(source, "topic", "delete", topic, "--yes")
-    assert WAYS_OUT in mirror.wait_for_line(f"{topic}: the source has no such topic")
+    assert "`failover` keep the copy" in mirror.wait_for_line(f"{topic}: the source has no such topic any more")
     topics.write(source, topics.create(source, topic), range(100, 120))
     assert WAYS_OUT in mirror.wait_for_line(f"{topic}: the topic was deleted and created again")
 
