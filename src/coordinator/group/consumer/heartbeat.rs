@@ -109,36 +109,36 @@ impl ConsumerGroup {
         let accepted = self.accept_heartbeat(sender, image, first, ctx, |draft, now_ms| {
             draft.heartbeat(&member_id, request, owned.as_ref(), client, now_ms)
         })?;
-
-        self.track_confirmation(&member_id, owned.as_ref(), &accepted);
-        Ok(self.response(&member_id, request, &accepted))
+        Ok(self.respond(&member_id, request, owned.as_ref(), &accepted))
     }
 
-    /// librdkafka gives a heartbeat up after one interval, which is short while a group changes, and
-    /// does not ask for what it has missed. So responses repeat an assignment until it is confirmed.
-    fn track_confirmation(&mut self, id: &Text, owned: Option<&PartitionSet>, accepted: &Accepted) {
-        let assigned = self.members[id].current.assigned.keys();
-
-        if owned.is_some_and(|owned| assigned.eq(owned)) {
-            self.kind.unconfirmed.remove(id);
-        } else if accepted.has_new_assignment {
-            self.kind.unconfirmed.insert(id.clone());
-        }
-    }
-
-    fn response(
-        &self,
+    fn respond(
+        &mut self,
         member_id: &Text,
         request: &ConsumerGroupHeartbeatRequest,
+        owned: Option<&PartitionSet>,
         accepted: &Accepted,
     ) -> ConsumerGroupHeartbeatResponse {
+        let current = &self.members[member_id].current;
+
+        // librdkafka gives a heartbeat up after one interval, which is short while a group changes, and
+        // does not ask for what it has missed. So responses repeat an assignment until it is confirmed.
+        let unconfirmed = &mut self.kind.unconfirmed;
+        let is_news = if owned.is_some_and(|owned| current.assigned.keys().eq(owned)) {
+            unconfirmed.remove(member_id);
+            accepted.has_new_assignment
+        } else if accepted.has_new_assignment {
+            unconfirmed.insert(member_id.clone());
+            true
+        } else {
+            unconfirmed.contains(member_id)
+        };
+
         // After an error a client sends everything, and wants to know everything.
         let is_full = request.rebalance_timeout_ms != -1
             && request.topic_partitions.is_some()
             && (request.subscribed_topic_names.is_some()
                 || request.subscribed_topic_regex.is_some());
-        let current = &self.members[member_id].current;
-        let is_news = accepted.has_new_assignment || self.kind.unconfirmed.contains(member_id);
         let assignment = (is_full || is_news).then(|| {
             let topics = by_topic(current.assigned.keys()).into_iter();
             let topics =
