@@ -54,12 +54,17 @@ pub struct Consumers {
     /// How many members prefer each assignor.
     votes: [usize; Assignor::ALL.len()],
     lookups: Lookups,
-    /// The members that have not yet reported their latest assignment as their own. Not in the log:
-    /// a client asks a new coordinator for everything.
+    /// The members that have not yet reported their latest assignment as their own. Not in the log.
     unconfirmed: BTreeSet<Text>,
 }
 
 impl ConsumerGroup {
+    /// Any member may have missed the former coordinator's last response. librdkafka does not ask a
+    /// new coordinator for everything if the former one has only been silent.
+    pub(super) fn doubt_confirmations(&mut self) {
+        self.kind.unconfirmed.extend(self.members.keys().cloned());
+    }
+
     /// An estimate of its memory.
     pub(super) fn size_bytes(&self) -> usize {
         let of_member = |id: &Text, ConsumerMember { about, .. }: &ConsumerMember| {

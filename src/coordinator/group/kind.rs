@@ -77,6 +77,9 @@ impl Group {
         if let GroupKind::Streams(streams) = &mut self.kind {
             streams.restart_endpoint_epoch(ctx.log_end());
         }
+        if let GroupKind::Consumer(consumers) = &mut self.kind {
+            consumers.doubt_confirmations();
+        }
     }
 }
 

@@ -373,6 +373,26 @@ fn an_assignment_is_repeated_until_its_member_confirms_it() {
 }
 
 #[test]
+fn a_new_coordinator_repeats_each_assignment_until_it_is_confirmed() {
+    let mut world = World::new(CONFIG);
+    let mut member = Consumer::new("m", &["a"]);
+    world.settle(std::slice::from_mut(&mut member));
+    let mut world = world.fail_over();
+
+    let mut has_assignment = |reports_partitions: bool| {
+        let request = ConsumerGroupHeartbeatRequest {
+            rebalance_timeout_ms: -1,
+            subscribed_topic_names: None,
+            topic_partitions: member.request().topic_partitions.filter(|_| reports_partitions),
+            ..member.request()
+        };
+        world.beat(&request).unwrap().assignment.is_some()
+    };
+
+    assert_eq!([false, false, true, false].map(&mut has_assignment), [true, true, false, false]);
+}
+
+#[test]
 fn heartbeats_are_frequent_after_a_change_and_slow_down_to_the_configured_interval() {
     let mut world = World::new(CONFIG);
     let mut member = Consumer::new("m1", &["a"]);
