@@ -62,8 +62,8 @@ pub fn lock_path(directory: &Path) -> PathBuf {
     directory.join(LOCK)
 }
 
-/// For a directory that no process uses. `None` if it was closed cleanly. The logs that would be
-/// refused or cut come first.
+/// For a directory that no process uses. `None` if it was closed cleanly, or has only been
+/// formatted. The logs that would be refused or cut come first.
 pub async fn preview(
     env: &DynEnv,
     path: &Path,
@@ -99,7 +99,12 @@ pub async fn preview(
     }
 
     grave.append(&mut others);
-    Ok(Some(grave))
+
+    // A format leaves no mark of a clean stop, although nothing has crashed.
+    let is_only_formatted = files.access() == Access::Unlocked
+        && checkpoints.is_empty()
+        && node.metadata_committed_end == Offset(0);
+    Ok(Some(grave).filter(|logs| !(is_only_formatted && logs.is_empty())))
 }
 
 /// The logs in the directory, and those of the node's replicas that only its checkpoint still has.
