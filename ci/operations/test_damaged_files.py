@@ -1,5 +1,6 @@
 """Damage to one file gives the right answers, or a refusal that names the file. `cargo sim files` has all cases."""
 
+import functools
 import os
 import re
 import shutil
@@ -24,7 +25,12 @@ OPTIONS = {
 START, GROUP_OFFSET, TRANSACTIONS = 1, 1234, 8
 # Each transaction has a record and a marker, and every second one is aborted.
 RIGHT = {"start": START, "committed": [4, 8, 12], "by time": 8, "group": GROUP_OFFSET}
-FIRST_MS = int(time.time() * 1000) + 1_000_000
+
+
+@functools.cache
+def first_ms():
+    """Later than the markers, which have the broker's time. An import may be hours before the tests run."""
+    return int(time.time() * 1000) + 3_000_000
 
 
 def flip(file, at=None, bit=2):
@@ -74,7 +80,7 @@ def fill(node, replicas):
     for nth in range(TRANSACTIONS):
         producer.begin_transaction()
         for name in ("t", "compacted"):
-            producer.produce(name, b"x" * 1000, b"key", 0, timestamp=FIRST_MS + nth)
+            producer.produce(name, b"x" * 1000, b"key", 0, timestamp=first_ms() + nth)
         assert producer.flush(60) == 0
         (producer.abort_transaction if nth % 2 else producer.commit_transaction)()
     wait_until(lambda: list_offset(node, -1) == 2 * TRANSACTIONS)
@@ -118,7 +124,7 @@ def group_offset(node):
 
 QUESTIONS = {
     "start": lambda node: list_offset(node, -2),
-    "by time": lambda node: list_offset(node, FIRST_MS + 4),
+    "by time": lambda node: list_offset(node, first_ms() + 4),
     "committed": committed_records,
     "group": group_offset,
 }
