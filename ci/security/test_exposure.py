@@ -35,6 +35,8 @@ def test_each_change_and_each_refusal_has_a_line_and_repeats_are_counted(new_clu
         alice.ask("Metadata", 12, {"topics": [{"name": "orders"}]})
     cluster.connect().plain("alice", "wrong")
     cluster.connect("SSL", own=cluster.authority.issue("CN=late", days=(-2, -1))).is_served()
+    # The client gets its alert before the node writes the line.
+    wait_until(lambda: audit(cluster, api="TLS"))
     cluster.nodes[1].stop()
     by_admin = audit(cluster, event="changed", principal="User:admin", host="127.0.0.1")
     assert {"SetCredential", "DeleteCredential", "CreateAcl", "DeleteAcl", "SetQuota"} == {it["action"] for it in by_admin}
