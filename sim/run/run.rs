@@ -64,6 +64,8 @@ mod two_clusters;
 const SETTLE_MAX: Duration = Duration::from_secs(90);
 /// Followers and the copying client may take longer for their backlog, if they never pause for so long.
 const BACKLOG_PAUSE_MAX: Duration = Duration::from_secs(10);
+/// A repaired segment has its name on the disk a few syncs before its broker reads from it.
+const REPAIR_SWAP_MAX: Duration = Duration::from_secs(1);
 
 /// Longer than any run.
 const FOREVER_MS: u64 = 1 << 40;
@@ -632,6 +634,10 @@ async fn wait_until_replicated(world: &World, checker: &StateChecker) -> Result<
             return Err(violation_failure(Violation::new(Invariant::ServesOnceHealed, evidence)));
         }
         world.sleep(Duration::from_millis(50)).await;
+    }
+
+    if checker.has_flipped_batches() {
+        world.sleep(REPAIR_SWAP_MAX).await;
     }
     Ok(())
 }

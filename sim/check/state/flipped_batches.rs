@@ -94,6 +94,11 @@ impl StateChecker {
         }
         None
     }
+
+    /// Whether a bit has flipped in a replica that is repaired in place.
+    pub fn has_flipped_batches(&self) -> bool {
+        !self.state.lock().unwrap().flipped.is_empty()
+    }
 }
 
 impl State {
