@@ -31,7 +31,7 @@ pub fn recovery(data: &[u8]) {
     let beside = ["index", "timeindex", "txnindex"].map(|ending| format!("{base}.{ending}"));
     let [index, time, aborted] = beside;
     let names = [index, time, aborted, "leader-epoch-checkpoint".to_owned(), snapshot];
-    for (name, length) in names.iter().zip(head[2..].chunks_exact(2)) {
+    for (name, length) in names.iter().zip(head[2..].as_chunks::<2>().0) {
         let length = usize::from(u16::from_be_bytes([length[0], length[1]])).min(rest.len());
         let (file, after) = rest.split_at(length);
         if length > 0 {

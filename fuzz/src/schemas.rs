@@ -68,7 +68,7 @@ fn check_format(format: Format, data: &[u8]) {
 pub fn registry(data: &[u8]) {
     let lines = Vec::from_iter(data.split(|byte| *byte == b'\n'));
     let mut registry = Registry::default();
-    for (offset, pair) in (0..).zip(lines[1..].chunks_exact(2)) {
+    for (offset, pair) in (0..).zip(lines[1..].as_chunks::<2>().0) {
         let key = bytes::Bytes::copy_from_slice(pair[0]);
         let value = Some(bytes::Bytes::copy_from_slice(pair[1])).filter(|value| !value.is_empty());
         check_record(&Record { key: Some(key.clone()), value: value.clone(), ..Record::default() });

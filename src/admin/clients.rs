@@ -315,7 +315,8 @@ async fn collect_reports(
     let brokers = cluster::describe(admin).await?.brokers;
     let admin = admin.within(REPORT_WAIT_MAX);
 
-    let call = postcard::to_extend(query, CLIENTS_MARK.to_vec()).expect("a vector takes all");
+    let mut call = CLIENTS_MARK.to_vec();
+    postcard::to_extend(query, &mut call).expect("a vector takes all");
     let request = EnvelopeRequest { request_data: call.into(), ..Default::default() };
     let requests = cluster::active(&brokers).map(|broker| (broker, request.clone()));
 

@@ -73,8 +73,8 @@ pub struct Encoder {
 impl Registry for Admin {
     fn call<'a>(&'a self, call: &'a Call) -> Boxed<'a, Reply> {
         Box::pin(async move {
-            let request_data =
-                postcard::to_extend(call, SCHEMAS_MARK.to_vec()).expect("a vector takes all");
+            let mut request_data = SCHEMAS_MARK.to_vec();
+            postcard::to_extend(call, &mut request_data).expect("a vector takes all");
             let request =
                 EnvelopeRequest { request_data: request_data.into(), ..EnvelopeRequest::default() };
             let sent = match call.method {

@@ -73,7 +73,7 @@ impl MemoryLimit {
         };
         let room = ceiling.saturating_sub(self.measured_bytes.load(Relaxed));
         let add = |reserved: usize| reserved.checked_add(bytes).filter(|sum| *sum <= room);
-        let fits = bytes == 0 || self.reserved_bytes.fetch_update(Relaxed, Relaxed, add).is_ok();
+        let fits = bytes == 0 || self.reserved_bytes.try_update(Relaxed, Relaxed, add).is_ok();
         if !fits {
             self.has_refused.store(true, Relaxed);
         }

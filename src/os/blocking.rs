@@ -102,7 +102,7 @@ impl BlockingCalls {
         let take = |index: &usize| {
             self.slots[*index]
                 .0
-                .fetch_update(SeqCst, SeqCst, |count| (count % 2 == 0).then_some(count + 1))
+                .try_update(SeqCst, SeqCst, |count| (count % 2 == 0).then_some(count + 1))
                 .is_ok()
         };
         let mut begun = None;

@@ -65,7 +65,8 @@ pub fn check_segment(
 }
 
 fn check_offsets(segment: &[&Batch], index: &[u8]) -> Result<(), String> {
-    for mut entry in index.chunks_exact(8) {
+    for entry in index.as_chunks::<8>().0 {
+        let mut entry = entry.as_slice();
         let (last, position) = (entry.get_u32(), entry.get_u32());
         if position == 0 {
             break;
@@ -83,7 +84,8 @@ fn check_offsets(segment: &[&Batch], index: &[u8]) -> Result<(), String> {
 
 fn check_times(segment: &[&Batch], index: &[u8], is_closed: bool) -> Result<(), String> {
     let (mut largest, mut walked, mut last_timestamp_ms) = (-1, 0, -1);
-    for mut entry in index.chunks_exact(12) {
+    for entry in index.as_chunks::<12>().0 {
+        let mut entry = entry.as_slice();
         if entry.iter().all(|byte| *byte == 0) {
             break;
         }

@@ -183,7 +183,8 @@ impl Specified for Cluster {
             11..=17 => {
                 use Flaw::{LeaderEpoch, Member, PartitionEpoch, Sender};
                 let flaws = [LeaderEpoch, PartitionEpoch, Member, Sender];
-                let flaw = Some(*prng.pick(&flaws)).filter(|_| prng.happens(0.2));
+                let drawn = *prng.pick(&flaws);
+                let flaw = prng.happens(0.2).then_some(drawn);
                 let partition = prng.index(ASSIGNMENTS.len());
                 let member = *prng.pick(ASSIGNMENTS[partition]);
                 Step::Propose { partition: partition as i32, member, flaw }

@@ -142,7 +142,8 @@ impl Specified for Quorum {
     fn draw_step(&self, prng: &mut Prng) -> Step {
         let other = NodeId(1 + prng.index(NODES as usize - 1) as i32);
         let epoch = LeaderEpoch((self.core.epoch().0 + *prng.pick(&[-1, 0, 0, 1])).max(1));
-        let changed_voter = Some(*prng.pick(&[ME, other])).filter(|_| prng.happens(0.3));
+        let voter = *prng.pick(&[ME, other]);
+        let changed_voter = prng.happens(0.3).then_some(voter);
 
         match (prng.index(24), self.standing()) {
             (0..=5, _) => Step::Pass { ms: *prng.pick(&[100, 100, 500, 500, 1000]) },

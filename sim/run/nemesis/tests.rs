@@ -126,7 +126,7 @@ async fn majority(env: &SimEnv, nodes: usize, number: u64) -> Option<u64> {
 }
 
 async fn write(env: SimEnv, nodes: usize, known: Arc<Mutex<Known>>) {
-    for number in 1.. {
+    for number in 1..u64::MAX {
         known.lock().unwrap().sent = number;
         while majority(&env, nodes, number).await.is_none() {}
         {

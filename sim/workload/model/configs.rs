@@ -48,7 +48,8 @@ impl<E: Env> ModelClient<'_, E> {
         // Tightened as often as loosened.
         let tightens = was_relaxed && prng.happens(0.5);
         let (name, values) = if tightens { TIGHT } else { *prng.pick(&CONFIGS) };
-        let value = Some(prng.pick(values).to_string()).filter(|_| !prng.happens(0.2));
+        let drawn = prng.pick(values).to_string();
+        let value = (!prng.happens(0.2)).then_some(drawn);
         let mut configs = self.topic().configs.clone();
         match &value {
             Some(value) => configs.insert(name.to_string(), value.clone()),

@@ -140,7 +140,7 @@ impl<E: Env> ModelClient<'_, E> {
     async fn leader_epochs(&mut self) -> Result<Vec<(i32, i32)>, Failure> {
         let topic = self.topic();
         let asked = MetadataRequestTopic {
-            name: Some(Text::new(&topic.name)).filter(|_| topic.id == TopicId::ZERO),
+            name: (topic.id == TopicId::ZERO).then_some(Text::new(&topic.name)),
             topic_id: topic.id,
         };
         let request = MetadataRequest { topics: Some(vec![asked]), ..MetadataRequest::default() };
@@ -160,7 +160,7 @@ impl<E: Env> ModelClient<'_, E> {
         let topic = self.topic();
         let by_id = version >= 12 && prng.happens(0.5);
         let ours = MetadataRequestTopic {
-            name: Some(Text::new(&topic.name)).filter(|_| !by_id),
+            name: (!by_id).then_some(Text::new(&topic.name)),
             topic_id: if by_id { topic.id } else { TopicId::ZERO },
         };
         // Older versions would create it.

@@ -116,7 +116,7 @@ impl<E: Env> ModelClient<'_, E> {
         let version = prng.between(1..7) as i16;
         let Unknown { name, id: topic_id, code } =
             Unknown::new(version >= 6 && prng.happens(0.5), prng);
-        let name = Some(name).filter(|_| topic_id == TopicId::ZERO);
+        let name = (topic_id == TopicId::ZERO).then_some(name);
         let state = DeleteTopicState { name: name.clone(), topic_id };
         let request = DeleteTopicsRequest {
             topics: if version >= 6 { vec![state] } else { vec![] },

@@ -206,7 +206,7 @@ impl<E: Env> ModelClient<'_, E> {
         };
         let odd = *prng.pick(&ODDITIES);
         let is_odd = acks != 0 && !is_idempotent && too_large.is_none() && odd.suits(records.len());
-        let oddity = Some(odd).filter(|_| is_odd && prng.happens(0.2));
+        let oddity = (is_odd && prng.happens(0.2)).then_some(odd);
         let (producer, numbered) = match is_idempotent {
             true => self.sequences.next(partition, log.start > 0, self.known_again(), prng),
             false => (None, None),

@@ -147,7 +147,7 @@ fn read_classic(admin: &Admin, group: classic::DescribedGroup) -> Result<Group, 
     }
 
     let members = group.members.into_iter().map(|member| {
-        let assigned = Some(&member.member_assignment).filter(|_| has_consumers);
+        let assigned = has_consumers.then_some(&member.member_assignment);
         let topics = assigned.and_then(|assigned| decode_assignment(assigned).ok());
         let topics = topics.into_iter().flatten().map(|(topic, indexes)| {
             (Text::from(topic), Vec::from_iter(indexes.into_iter().map(|index| index as i32)))

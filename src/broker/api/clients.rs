@@ -81,5 +81,5 @@ fn serve(broker: &Broker, access: &Access, query: &[u8]) -> Result<Bytes, ErrorC
     let listeners = settings.config.listeners.iter().filter_map(|url| url.split_once("://"));
     report.listeners = listeners.map(|(name, _)| name.to_owned()).collect();
 
-    Ok(postcard::to_extend(&report, Vec::new()).expect("a vector takes all").into())
+    Ok(postcard::to_vec(&report).expect("a vector takes all").into())
 }

@@ -145,7 +145,9 @@ impl<'de> Deserialize<'de> for Frame {
 impl Call {
     /// The `request_data` of its Envelope.
     pub fn encode(&self) -> Bytes {
-        postcard::to_extend(self, MARK.to_vec()).expect("a vector takes all").into()
+        let mut encoded = MARK.to_vec();
+        postcard::to_extend(self, &mut encoded).expect("a vector takes all");
+        encoded.into()
     }
 }
 
@@ -325,7 +327,7 @@ async fn serve_encoded(
 ) -> Result<Bytes, ErrorCode> {
     let call = postcard::from_bytes(call).map_err(|_| ErrorCode::InvalidRequest)?;
     let reply = serve(broker, caller, call).await?;
-    Ok(postcard::to_extend(&reply, Vec::new()).expect("a vector takes all").into())
+    Ok(postcard::to_vec(&reply).expect("a vector takes all").into())
 }
 
 #[cfg(test)]
@@ -335,9 +337,9 @@ mod tests {
     #[test]
     fn a_frame_has_the_encoding_that_earlier_releases_read_and_write() {
         let bytes = Vec::from_iter(0..=u8::MAX);
-        let earlier = postcard::to_extend(&bytes, Vec::new()).unwrap();
+        let earlier = postcard::to_vec(&bytes).unwrap();
 
         assert_eq!(postcard::from_bytes::<Frame>(&earlier).unwrap().0, bytes);
-        assert_eq!(postcard::to_extend(&Frame(bytes.into()), Vec::new()).unwrap(), earlier);
+        assert_eq!(postcard::to_vec(&Frame(bytes.into())).unwrap(), earlier);
     }
 }

@@ -6,7 +6,7 @@ use crate::api::private_table::PrivateCall;
 pub(super) fn backup_now(call: PrivateCall) -> Stage {
     Stage::Submitted(Box::pin(async move {
         let outcome = call.ctx.broker.backup().request_point().await;
-        let bytes = postcard::to_extend(&outcome, Vec::new()).expect("a vector takes all");
+        let bytes = postcard::to_vec(&outcome).expect("a vector takes all");
         call.respond(Ok(bytes.into()))
     }))
 }

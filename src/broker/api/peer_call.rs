@@ -74,5 +74,5 @@ async fn serve(ctx: &RequestContext, call: PeerCall) -> Result<Bytes, ErrorCode>
         PeerCall::Backup(call) => ctx.broker.backup().serve(call).await,
         PeerCall::Schemas(call) => Box::pin(ctx.broker.schemas().serve_peer(call)).await,
     };
-    Ok(postcard::to_extend(&reply, Vec::new()).expect("a vector takes all").into())
+    Ok(postcard::to_vec(&reply).expect("a vector takes all").into())
 }

@@ -25,5 +25,5 @@ async fn serve(ctx: &RequestContext, call: &[u8]) -> Result<Bytes, ErrorCode> {
 
     let user = User { principal: ctx.client.principal().clone(), host: ctx.client.peer.ip() };
     let reply = Box::pin(ctx.broker.schemas().serve(&user, &call)).await;
-    Ok(postcard::to_extend(&reply, Vec::new()).expect("a vector takes all").into())
+    Ok(postcard::to_vec(&reply).expect("a vector takes all").into())
 }

@@ -371,10 +371,9 @@ impl ListenerTls {
         } else if new.accepts(&old, now_ms) && !new.accepts(new, now_ms) {
             "the truststore does not accept it; a new authority must be in all truststores first"
                 .to_owned()
-        } else if let Some(host) = lost_host.filter(|_| is_current(&old)) {
-            format!("it is not valid for {host}, which this node advertises")
         } else {
-            return None;
+            let host = lost_host.filter(|_| is_current(&old))?;
+            format!("it is not valid for {host}, which this node advertises")
         };
         // A change of the truststore alone can change the dates of the chain.
         (!new.has_keystore_of(&old)).then(|| Refusal { stores: new.clone(), reason })

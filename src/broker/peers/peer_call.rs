@@ -71,7 +71,9 @@ pub(crate) struct DurableEnd {
 impl PeerCall {
     /// The data of its Envelope.
     pub fn encode(&self) -> Bytes {
-        postcard::to_extend(self, PEER_MARK.to_vec()).expect("a vector takes all").into()
+        let mut encoded = PEER_MARK.to_vec();
+        postcard::to_extend(self, &mut encoded).expect("a vector takes all");
+        encoded.into()
     }
 }
 

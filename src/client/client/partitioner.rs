@@ -11,10 +11,9 @@ pub fn partition_of(key: &[u8], count: u32) -> u32 {
 fn murmur2(data: &[u8]) -> u32 {
     const M: u32 = 0x5bd1_e995;
     let mut hash = 0x9747_b28c ^ data.len() as u32;
-    let words = data.chunks_exact(4);
-    let rest = words.remainder();
-    for word in words {
-        let mut k = u32::from_le_bytes(word.try_into().expect("chunks of four")).wrapping_mul(M);
+    let (words, rest) = data.as_chunks::<4>();
+    for &word in words {
+        let mut k = u32::from_le_bytes(word).wrapping_mul(M);
         k ^= k >> 24;
         hash = hash.wrapping_mul(M) ^ k.wrapping_mul(M);
     }

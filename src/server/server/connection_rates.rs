@@ -40,7 +40,7 @@ pub(super) async fn admit(
             info!(%peer, listener = %listener.name, why, again, "connection refused");
         }
         let one_more = |held| (held < HELD_MAX).then_some(held + 1);
-        if shared.held_conns.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).is_ok() {
+        if shared.held_conns.try_update(Ordering::Relaxed, Ordering::Relaxed, one_more).is_ok() {
             let held = shared.clone();
             shared.env.spawn("held-connection", async move {
                 held.env.clock().sleep(hold).await;

@@ -253,7 +253,7 @@ impl Backend for NodeBackend {
             if self.is_stopping() {
                 return Err(io::Error::other("this node is stopping").into());
             }
-            let own = Some(self.broker.node()).filter(|_| self.settings.is_broker);
+            let own = self.settings.is_broker.then_some(self.broker.node());
             let any = || self.broker.image().brokers_alive().next().map(|broker| broker.id);
             let node = node.map(NodeId).or(own).or_else(any);
             match node.ok_or_else(|| io::Error::other("no broker is up"))? {

@@ -46,7 +46,7 @@ impl TxnBlocks {
     pub fn learn(&self, base: Offset, before: TxnChecksum, bytes: &[u8]) {
         let mut checksum = before;
         let mut learned = Vec::new();
-        for block in bytes.chunks_exact(BLOCK_BYTES) {
+        for block in bytes.as_chunks::<BLOCK_BYTES>().0 {
             let entries = txn_index::decode(block);
             let Some(last) = entries.last() else { break };
 

@@ -80,8 +80,8 @@ impl AbortedTxn {
         let mut bytes = [0; ENTRY_BYTES];
         bytes[..2].copy_from_slice(&VERSION.to_be_bytes());
         let fields = [self.producer.0, self.first.0, self.last.0, self.last_stable_offset.0];
-        for (part, field) in bytes[2..].chunks_exact_mut(8).zip(fields) {
-            part.copy_from_slice(&field.to_be_bytes());
+        for (part, field) in bytes[2..].as_chunks_mut::<8>().0.iter_mut().zip(fields) {
+            *part = field.to_be_bytes();
         }
         bytes
     }
@@ -106,7 +106,8 @@ pub(super) fn encode(entries: &[AbortedTxn]) -> Vec<u8> {
 
 /// The entries of a file, up to the first one that is not valid.
 pub fn decode(bytes: &[u8]) -> Vec<AbortedTxn> {
-    bytes.chunks_exact(ENTRY_BYTES).map_while(AbortedTxn::decode).collect()
+    let (entries, _) = bytes.as_chunks::<ENTRY_BYTES>();
+    entries.iter().map_while(|entry| AbortedTxn::decode(entry)).collect()
 }
 
 /// The marker in `batch` that ends a transaction. `None` for data, and for other control records.

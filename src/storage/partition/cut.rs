@@ -24,7 +24,7 @@ impl CutGate {
     pub fn hold(&self) -> Option<u64> {
         let _held = self.held();
         let before =
-            self.phase.fetch_update(SeqCst, SeqCst, |it| it.is_multiple_of(2).then_some(it + 3));
+            self.phase.try_update(SeqCst, SeqCst, |it| it.is_multiple_of(2).then_some(it + 3));
         before.ok().map(|phase| phase / 2 + 1)
     }
 

@@ -96,8 +96,9 @@ fn header_of(kind: u8, format: u16) -> Bytes {
     [MAGIC, &[kind], &format.to_be_bytes()].concat().into()
 }
 
-pub(super) fn append_encoded(value: &impl Serialize, plain: Vec<u8>) -> Vec<u8> {
-    postcard::to_extend(value, plain).expect("a vector takes all")
+pub(super) fn append_encoded(value: &impl Serialize, mut plain: Vec<u8>) -> Vec<u8> {
+    postcard::to_extend(value, &mut plain).expect("a vector takes all");
+    plain
 }
 
 /// Reads a field before which the object of an earlier release ends. That release ignores it.

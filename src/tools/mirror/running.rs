@@ -257,7 +257,7 @@ async fn serve_metrics(
 
     let started_ms = clock.wall_ms();
     let render = || metrics(&mirror.progress(), started_ms, clock.wall_ms());
-    Ok(metrics_page::serve(env.clock(), listener, &render).await)
+    metrics_page::serve(env.clock(), listener, &render).await
 }
 
 fn metrics(progress: &Progress, started_ms: i64, now_ms: i64) -> Vec<u8> {

@@ -119,7 +119,7 @@ impl Decoder {
 
 fn units(bytes: &[u8], encoding: Encoding) -> impl Iterator<Item = u16> {
     let read = if encoding == Encoding::Utf16Be { u16::from_be_bytes } else { u16::from_le_bytes };
-    bytes.chunks_exact(2).map(move |pair| read([pair[0], pair[1]]))
+    bytes.as_chunks::<2>().0.iter().copied().map(read)
 }
 
 fn is_ascii_text(unit: u16) -> bool {

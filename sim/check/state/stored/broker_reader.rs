@@ -11,7 +11,7 @@ pub(super) fn check_finds_segments<'a>(
     manifest: &Manifest,
     points: impl IntoIterator<Item = &'a Point>,
 ) -> Verdict {
-    let encoded = postcard::to_extend(manifest, Vec::new()).expect("a vector takes all");
+    let encoded = postcard::to_vec(manifest).expect("a vector takes all");
     let manifest: ottla::remote::manifest::Manifest =
         postcard::from_bytes(&encoded).expect("both have the fields of the format");
 

@@ -59,7 +59,8 @@ impl Walk<'_> {
         let Some(topic_id) = self.timed.image.topic(topic).map(|topic| topic.id) else {
             return Ok(());
         };
-        let sender = Some(self.draw_sender(place, 0.2)).filter(|_| self.prng.happens(0.7));
+        let drawn = self.draw_sender(place, 0.2);
+        let sender = self.prng.happens(0.7).then_some(drawn);
         let transaction = self.prng.happens(0.25).then_some(place % 2);
         let retention_ms = (transaction.is_none() && self.prng.happens(0.1)).then_some(5000);
 

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use postcard::ser_flavors::Size;
-
 use super::activity::{Refusal, Resource};
 use super::closed::Client;
 use crate::admin::clients::report::{self, Entry, Report};
@@ -73,7 +71,7 @@ impl<'a> ReportBuilder<'a> {
             refusal: activity.refusal.as_deref().map(|refusal| self.describe(refusal)),
         };
 
-        let size = postcard::serialize_with_flavor(&entry, Size::default());
+        let size = postcard::serialized_size(&entry);
         self.bytes += size.expect("counting cannot fail");
         self.report.entries.push(entry);
     }

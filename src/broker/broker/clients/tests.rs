@@ -88,7 +88,7 @@ fn a_connection_keeps_a_bounded_part_of_what_its_client_names() {
 
     let report = report(&table, at(0));
     assert!(report.entries[0].is_truncated);
-    assert!(postcard::to_extend(&report, Vec::new()).unwrap().len() < 4096);
+    assert!(postcard::to_vec(&report).unwrap().len() < 4096);
 }
 
 #[test]

@@ -138,14 +138,13 @@ const PRIMES: [u32; 5] = [0x9e37_79b1, 0x85eb_ca77, 0xc2b2_ae3d, 0x27d4_eb2f, 0x
 /// The checksum of lz4 frames: xxHash, 32 bits, seed 0.
 fn xxh32(data: &[u8]) -> u32 {
     let [p1, p2, p3, p4, p5] = PRIMES;
-    let stripes = data.chunks_exact(16);
-    let tail = stripes.remainder();
+    let (stripes, tail) = data.as_chunks::<16>();
     let mut hash = if data.len() < 16 {
         p5
     } else {
         let mut lanes = [p1.wrapping_add(p2), p2, 0, 0u32.wrapping_sub(p1)];
         for stripe in stripes {
-            for (lane, word) in lanes.iter_mut().zip(stripe.chunks_exact(4)) {
+            for (lane, word) in lanes.iter_mut().zip(stripe.as_chunks::<4>().0) {
                 let mixed = lane.wrapping_add(le32(word).wrapping_mul(p2));
                 *lane = mixed.rotate_left(13).wrapping_mul(p1);
             }
@@ -155,8 +154,7 @@ fn xxh32(data: &[u8]) -> u32 {
         ab.wrapping_add(b.rotate_left(7)).wrapping_add(cd).wrapping_add(d.rotate_left(18))
     };
     hash = hash.wrapping_add(data.len() as u32);
-    let words = tail.chunks_exact(4);
-    let bytes = words.remainder();
+    let (words, bytes) = tail.as_chunks::<4>();
     for word in words {
         hash = hash.wrapping_add(le32(word).wrapping_mul(p3)).rotate_left(17).wrapping_mul(p4);
     }

@@ -79,7 +79,7 @@ pub(super) fn offsets_in(ranges: &[Range]) -> i64 {
 }
 
 fn pack<S: Serializer>(backward: &Option<Backward>, out: S) -> Result<S::Ok, S::Error> {
-    let bytes = postcard::to_extend(backward, Vec::<u8>::new()).expect("a vector takes all");
+    let bytes = postcard::to_vec(backward).expect("a vector takes all");
     out.serialize_str(&STANDARD.encode(bytes))
 }
 

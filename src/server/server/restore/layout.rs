@@ -202,8 +202,8 @@ fn jumping_partitions(point: &RestorePoint, old: &MetadataImage) -> BTreeSet<Top
 }
 
 fn layout_id(point: &RestorePoint, options: &RestoreOptions, store: Option<&String>) -> Uuid {
-    let inputs = postcard::to_extend(&(point.id, point.metadata, options, store), Vec::new())
-        .expect("a vector takes all");
+    let inputs =
+        postcard::to_vec(&(point.id, point.metadata, options, store)).expect("a vector takes all");
     let mut key = 0;
     Uuid::random(|| {
         key += 1;

@@ -9,7 +9,7 @@ use crate::security::acl::{Operation, PatternType, Permission, ResourceType};
 
 /// The report has only the entries of `Peer`s.
 async fn report_for(world: &World, user: &str) -> Report {
-    let query = postcard::to_extend(&Query::default(), Vec::new()).unwrap();
+    let query = postcard::to_vec(&Query::default()).unwrap();
     let response = send(world, user, frame(CLIENTS_MARK, &query)).await.unwrap();
     let mut report: Report = postcard::from_bytes(&response.response_data.unwrap()).unwrap();
     report.entries.retain(|entry| !entry.is_node);

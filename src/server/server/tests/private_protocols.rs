@@ -59,7 +59,7 @@ fn cases() -> [Case; 6] {
         on_cluster(b"\xff\xffbroker1", beginnings_of_no_group, Operation::ClusterAction),
         Case {
             mark: SCHEMAS,
-            body: postcard::to_extend(&versions, Vec::new()).unwrap(),
+            body: postcard::to_vec(&versions).unwrap(),
             operation: Operation::Describe,
             resource_type: ResourceType::Topic,
             resource_name: "orders",

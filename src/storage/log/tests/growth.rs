@@ -140,7 +140,7 @@ impl Stored {
     fn index_appends(&self, base: Offset) {
         let path = path(base, FileKind::Index);
         let mut index = self.env.disk().contents(&path).unwrap();
-        for entry in index.chunks_exact_mut(8) {
+        for entry in index.as_chunks_mut::<8>().0 {
             let position = u32::from_be_bytes(entry[4..].try_into().unwrap());
             let earlier = position - batch(1, BATCH_BYTES, 0).size_bytes();
             entry[4..].copy_from_slice(&earlier.to_be_bytes());
