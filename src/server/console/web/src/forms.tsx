@@ -1,5 +1,5 @@
 // Fields, forms and dialogs. Inputs keep their own state, so a refresh of the data does not disturb typing.
-import type { ComponentChildren, JSX, VNode } from "preact";
+import type { ComponentChildren, JSX, TargetedSubmitEvent, VNode } from "preact";
 import { useContext, useEffect, useId, useRef, useState } from "preact/hooks";
 import { toProblem } from "./api";
 import { Alert, ReadOnly } from "./parts";
@@ -36,7 +36,7 @@ export function Field(props: { label: string; wide?: boolean; children: (id: str
   );
 }
 
-type Labelled<Attributes> = Omit<Attributes, "label"> & { label: string; wide?: boolean };
+type Labelled<Attributes> = Attributes & { label: string; wide?: boolean };
 
 export function Input({ label, wide, ...rest }: Labelled<JSX.IntrinsicElements["input"]>): VNode {
   return (
@@ -100,7 +100,7 @@ export function Form({
     }
     setBusy(false);
   };
-  const handle = (event: JSX.TargetedSubmitEvent<HTMLFormElement>): void => {
+  const handle = (event: TargetedSubmitEvent<HTMLFormElement>): void => {
     event.preventDefault();
     if (!isBusy) void run(event.currentTarget);
   };

@@ -1,5 +1,5 @@
 // What all pages are made of.
-import { type ComponentChildren, createContext, type JSX, type VNode } from "preact";
+import { type ComponentChildren, createContext, type TargetedEvent, type VNode } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { type Live, type Schemas, useLive, withQuery } from "./api";
 import { capitalized, count, visible } from "./format";
@@ -153,7 +153,7 @@ export function List<T>({
 }
 
 export function Filter({ label }: { label: string }): VNode {
-  const follow = (event: JSX.TargetedEvent<HTMLInputElement>): void =>
+  const follow = (event: TargetedEvent<HTMLInputElement>): void =>
     location.replace(amended({ filter: event.currentTarget.value, page: null }));
   const value = currentRoute().query.filter ?? "";
   return <input type="search" aria-label={label} placeholder={label} value={value} onInput={follow} />;

@@ -52,7 +52,7 @@ function Edit({ option, path, topic }: { option: Option; path: string; topic?: s
       <Input
         label="Value"
         name="value"
-        type={option.is_sensitive ? "password" : "text"}
+        {...(option.is_sensitive ? { type: "password" } : { type: "text" })}
         required={option.is_sensitive}
         defaultValue={option.is_set ? (option.value ?? "") : ""}
       />

@@ -1,4 +1,4 @@
-import type { JSX, VNode } from "preact";
+import type { TargetedSubmitEvent, VNode } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { type Query, withQuery } from "../api";
 import { count, plural, size, visible } from "../format";
@@ -18,7 +18,7 @@ function Controls({ topic, onRun }: { topic: string; onRun: () => void }): VNode
   const [showsMore, setShowsMore] = useState(
     !!(query.count_by || query.partition || query.uncommitted || query.raw || query.columns),
   );
-  const submit = (event: JSX.TargetedSubmitEvent<HTMLFormElement>): void => {
+  const submit = (event: TargetedSubmitEvent<HTMLFormElement>): void => {
     event.preventDefault();
     const values = valuesOf(event.currentTarget);
     const names = ["partition", "filter", "count_by", "columns", "follow", "uncommitted", "raw"];
