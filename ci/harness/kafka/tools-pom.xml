@@ -1,4 +1,4 @@
-<!-- Apache Kafka's command-line tools, in the newest version that is published whole. -->
+<!-- Apache Kafka's command-line tools, in the version whose output the tools of `ottla` imitate. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>ottla.ci</groupId>
@@ -18,7 +18,7 @@
     <dependency>
       <groupId>org.apache.logging.log4j</groupId>
       <artifactId>log4j-slf4j-impl</artifactId>
-      <version>2.25.4</version>
+      <version>2.26.1</version>
     </dependency>
   </dependencies>
 </project>
