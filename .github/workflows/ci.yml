@@ -16,7 +16,7 @@ jobs:
     timeout-minutes: 150
     container:
       # The oldest Rust that Cargo.toml allows. The tests make namespaces and loop devices.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --volume /dev:/dev
     steps:
       - uses: actions/checkout@v5
@@ -25,8 +25,12 @@ jobs:
       - uses: actions/setup-go@v6
         with: { go-version: stable, cache: false }
       - uses: actions/setup-node@v5
-        with: { node-version: 22 }
+        with: { node-version: 26 }
+      - uses: actions/setup-java@v5
+        with: { distribution: temurin, java-version: 25 }
       - uses: mamba-org/setup-micromamba@v2
+      # The builds of setup-python need a newer C library than this image has.
+      - run: micromamba create -qy -p /opt/python -c conda-forge "python=$(cat .python-version)" && ln -s /opt/python/bin/python3 /usr/local/bin
       - run: git config --global --add safe.directory "$PWD"
       - run: .ci/run
         env:

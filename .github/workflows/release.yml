@@ -16,7 +16,7 @@ jobs:
     timeout-minutes: 120
     container:
       # Zig links the binary against an older C library than this one, and deploy/release checks that.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged
     env: { BUILDAH_ISOLATION: chroot, STORAGE_DRIVER: vfs }
     steps:

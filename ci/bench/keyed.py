@@ -49,7 +49,7 @@ class DeviceWrites:
     size_bytes: int
 
     @staticmethod
-    def after_sync(broker: Any) -> "DeviceWrites":
+    def after_sync(broker: Any) -> DeviceWrites:
         directories = [node.data for node in nodes_of(broker)]
         subprocess.run(["sync", "--file-system", *directories], check=True)
 

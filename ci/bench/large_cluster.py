@@ -66,7 +66,7 @@ Figures = dict[str, float]
 class ControllerNode(OttlaNode):
     """It has no listener for clients, so it serves when it describes the quorum."""
 
-    def start(self) -> "ControllerNode":
+    def start(self) -> ControllerNode:
         self.prepare()
         with open(self.log, "ab") as log:
             self.process = subprocess.Popen(self.command(), stdin=subprocess.DEVNULL, stdout=log, stderr=log)

@@ -63,7 +63,7 @@ class Counts:
     written_bytes: int
 
     @staticmethod
-    def of(directory: Path) -> "Counts":
+    def of(directory: Path) -> Counts:
         """What the device under a directory has completed. It need not be a limited one."""
         device = directory.stat().st_dev
         fields = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read_text().split()

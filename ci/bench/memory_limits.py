@@ -37,7 +37,7 @@ class Cgroup:
         return int(dict(line.split() for line in events.read_text().splitlines())["oom_kill"])
 
     @contextlib.contextmanager
-    def child(self, name: str) -> Iterator["Cgroup"]:
+    def child(self, name: str) -> Iterator[Cgroup]:
         path = self.path / f"bench-{os.getpid()}-{name}"
         path.mkdir()
         try:

@@ -137,7 +137,7 @@ class Node:
 
     process: subprocess.Popen[bytes]
 
-    def __init__(self, bed: "Testbed", node_id: int, slot: int) -> None:
+    def __init__(self, bed: Testbed, node_id: int, slot: int) -> None:
         self.kind = bed.kind
         self.id = node_id
         self.slot = slot

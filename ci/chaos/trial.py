@@ -5,7 +5,6 @@ import subprocess
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TypeVar
 
 from binaries import OTTLA
 from cells import Cell, Place
@@ -21,8 +20,6 @@ FAULT_SECONDS_MIN = 14
 PATIENCE_SECONDS = 150
 # A directory that is still offline so long after the fault needs a restart.
 RESTART_AFTER_SECONDS = 5
-
-Found = TypeVar("Found")
 
 
 @dataclass
@@ -40,7 +37,7 @@ class Outcome:
     repairs: list[str]
 
 
-def wait_for(what: str, condition: Callable[[], Found | None]) -> Found:
+def wait_for[Found](what: str, condition: Callable[[], Found | None]) -> Found:
     deadline = time.monotonic() + PATIENCE_SECONDS
     while time.monotonic() < deadline:
         with contextlib.suppress(*NO_RESPONSE):

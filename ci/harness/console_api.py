@@ -73,7 +73,7 @@ class Api:
     def get(self, path: str, **query: Any) -> Any:
         return self.call("GET", path, **query)
 
-    def log_in(self, user: str, password: str | None = None, status: int = 200) -> "Api":
+    def log_in(self, user: str, password: str | None = None, status: int = 200) -> Api:
         self.call("POST", "session", {"user": user, "password": password or f"{user}-secret"}, status)
         return self
 

@@ -42,7 +42,7 @@ class Blob:
 class GoogleServer(http.server.ThreadingHTTPServer):
     request_queue_size = 256
 
-    def __init__(self, handler: type["Handler"], write_seconds: float) -> None:
+    def __init__(self, handler: type[Handler], write_seconds: float) -> None:
         super().__init__(("127.0.0.1", 0), handler)
         # Google allows one write a second to a name. Refused writes do not count.
         self.write_seconds = write_seconds

@@ -56,7 +56,7 @@ class Mirror:
     def rows(self, verb: str, *arguments: object, code: int | None = 0) -> list[Any]:
         return [json.loads(line) for line in self.ask(verb, *arguments, "--json", code=code).stdout.splitlines()]
 
-    def start(self, topics: str, *arguments: object) -> "Mirror":
+    def start(self, topics: str, *arguments: object) -> Mirror:
         assert not self.runs(), "the earlier process would be left behind"
         command = self.command("run", "--topics", topics, *arguments)
         with open(self.log, "ab") as log:

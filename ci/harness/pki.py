@@ -42,10 +42,10 @@ class Identity:
         self.certificate_file.write_bytes(chain)
         self.pem.write_bytes(key + chain)
 
-    def issue(self, subject: str | x509.Name, **options: Any) -> "Identity":
+    def issue(self, subject: str | x509.Name, **options: Any) -> Identity:
         return make(self.directory, subject, self, **options)
 
-    def revocation_list(self, *revoked: "Identity") -> bytes:
+    def revocation_list(self, *revoked: Identity) -> bytes:
         builder = x509.CertificateRevocationListBuilder(self.chain[0].subject, day(-1), day(1))
         for identity in revoked:
             entry = x509.RevokedCertificateBuilder(identity.chain[0].serial_number, day(-1))

@@ -53,7 +53,7 @@ class Share:
     count: int
 
     @staticmethod
-    def parse(text: str) -> "Share":
+    def parse(text: str) -> Share:
         numbers = re.fullmatch(r"(\d+)/(\d+)", text)
         if not numbers or int(numbers[1]) >= int(numbers[2]):
             raise argparse.ArgumentTypeError(f"expected I/N with I below N, such as 0/3, not '{text}'")

@@ -40,7 +40,7 @@ def wanted(config: pytest.Config) -> list[str]:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None, None, None]:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None]:
     """The list is checked before `-k` has removed tests, and shares are taken of what it leaves."""
     core = Core(config.rootpath)
     collected = [item.nodeid for item in items]

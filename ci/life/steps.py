@@ -8,7 +8,7 @@ import random
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import wire
 from clusters import Cluster, ask, leaders
@@ -21,8 +21,6 @@ INTERNAL_PARTITIONS = [Partition("__consumer_offsets", 0), Partition("__transact
 LATEST = -1
 EARLIEST = -2
 NO_REASSIGNMENT_IN_PROGRESS = 85
-
-Result = TypeVar("Result")
 
 
 def log_dirs(home: Path) -> list[Path]:
@@ -184,7 +182,7 @@ class Operator:
 
         self.retry(run)
 
-    def retry(self, attempt: Callable[[], Result]) -> Result:
+    def retry[Result](self, attempt: Callable[[], Result]) -> Result:
         """Repeats an attempt until it succeeds. The end of a node or of a client fails at once."""
         deadline = time.monotonic() + SECONDS_MAX
         while True:
