@@ -61,8 +61,9 @@ def cross_programs(architecture: str) -> dict[str, Path]:
 
 
 def copy_native_libraries(program: Path, root: Path) -> None:
-    for library in re.findall(r"(/\S+) \(0x", output("ldd", program)):
-        copy = root / library.lstrip("/")
+    """A guest has no ld.so.conf, so each library goes where the loader looks by itself. The loader keeps its path."""
+    for name, library in re.findall(r"(?:(\S+) => )?(/\S+) \(0x", output("ldd", program)):
+        copy = root / "lib" / name if name else root / library.lstrip("/")
         copy.parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(library, copy)
 
