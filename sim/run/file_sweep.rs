@@ -397,7 +397,8 @@ impl Sweep {
     }
 
     fn clients(&self) -> Clients {
-        let serving = (0..self.nodes).find(|node| self.world.is_serving(*node));
+        // A killed node counts as serving until its next start, and clients cannot begin there.
+        let serving = (0..self.nodes).find(|node| self.world.intends_to_serve(*node));
         Clients::new(&self.env, self.nodes, serving.unwrap_or(0))
     }
 }
