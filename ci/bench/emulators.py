@@ -18,7 +18,7 @@ def built(name: str, *libraries: str) -> Path:
         return program
 
     program.parent.mkdir(parents=True, exist_ok=True)
-    subprocess.run(["cc", "-std=gnu23", "-O2", "-Wall", "-pthread", "-o", program, source, *libraries], check=True)
+    subprocess.run(["cc", "-std=gnu2x", "-O2", "-Wall", "-pthread", "-o", program, source, *libraries], check=True)
     return program
 
 
