@@ -29,6 +29,9 @@ impl LogSummary<'_> {
         if let (Some(first), Some(latest)) = (first, self.snapshots.last()) {
             let needs_snapshot = match offset {
                 Offset(0) => latest.end > Offset(0),
+                // A whole log knows all epochs. Kafka sends a snapshot here if the replica's epoch is
+                // before that of the first one, but a broker needs the records of the moves that it has missed.
+                _ if start == Offset(0) => false,
                 _ => {
                     offset < start
                         || (offset == start && last_epoch != first.epoch)
@@ -91,6 +94,21 @@ mod tests {
             assert_eq!(log.check_fetch(offset, older.epoch), FetchCheck::NeedsSnapshot(latest));
             assert_eq!(log.check_fetch(offset, latest.epoch), FetchCheck::Agrees);
         }
+    }
+
+    #[test]
+    fn a_whole_log_is_compared_by_its_epochs_whatever_its_first_snapshot() {
+        let (earlier, later, mut epochs) =
+            (LeaderEpoch(1), LeaderEpoch(2), LeaderEpochs::default());
+        epochs.assign(earlier, Offset(0));
+        epochs.assign(later, Offset(5));
+        let snapshots = &[SnapshotId { end: Offset(7), epoch: later }];
+        let log = LogSummary { epochs: &epochs, snapshots, start: Offset(0), end: Offset(9) };
+
+        assert_eq!(log.check_fetch(Offset(5), earlier), FetchCheck::Agrees);
+
+        let ours = EpochEndOffset { epoch: earlier, end: Offset(5) };
+        assert_eq!(log.check_fetch(Offset(6), earlier), FetchCheck::Diverges(ours));
     }
 
     #[test]

@@ -53,6 +53,28 @@ fn a_start_deletes_what_was_moved_away_or_deleted_meanwhile() {
 }
 
 #[test]
+fn a_start_finds_a_move_below_the_first_snapshot_of_a_later_epoch() {
+    run(async {
+        let mut cluster = Cluster::start().await;
+        let moved = with_records(&cluster, "moved", &[1, 2, 3]).await;
+        let disk = cluster.stop(3).await;
+
+        // The other two elect a leader again, and take their first snapshots in its epoch.
+        cluster.options.push(("metadata.log.max.record.bytes.between.snapshots", "1"));
+        // The files of a disk in memory look old, so retention would delete the log.
+        cluster.options.push(("metadata.max.retention.ms", "-1"));
+        for (id, disk) in [1, 2].map(|id| (id, cluster.kill(id))) {
+            cluster.start_node(id, disk);
+        }
+        cluster.wait_until_ready().await;
+        cluster.move_to(&moved, &[1, 2]).await;
+        sleep(Duration::from_secs(1)).await;
+
+        assert_eq!(logs_after_start(&mut cluster, disk).await, [""; 0]);
+    });
+}
+
+#[test]
 fn a_start_keeps_the_records_that_an_unclean_election_has_given_up() {
     run(async {
         let mut cluster = Cluster::start().await;
