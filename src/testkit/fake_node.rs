@@ -13,7 +13,9 @@ use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::frame::{RequestFrame, encode_response};
 use crate::protocol::messages::api_versions_request::ApiVersionsRequest;
-use crate::protocol::messages::api_versions_response::{ApiVersion, ApiVersionsResponse};
+use crate::protocol::messages::api_versions_response::{
+    ApiVersion, ApiVersionsResponse, SupportedFeatureKey,
+};
 use crate::protocol::messages::response_header::ResponseHeader;
 use crate::protocol::wire::writer::Writer;
 
@@ -58,7 +60,13 @@ async fn serve(conn: MemoryConn, id: i32, kind: Kind) {
         let mut response = ApiVersionsResponse { throttle_time_ms: id, ..Default::default() };
         response.api_keys.push(row(ApiKey::ApiVersions, version_max));
         if matches!(kind, Kind::Controller | Kind::KafkaController) {
+            response.api_keys.push(row(ApiKey::Vote, 0));
             response.api_keys.push(row(ApiKey::BrokerHeartbeat, 0));
+            response.supported_features.push(SupportedFeatureKey {
+                name: "kraft.version".into(),
+                min_version: 0,
+                max_version: 1,
+            });
         }
         let is_other =
             request.cluster_id.is_some_and(|it| &*it != CLUSTER || request.node_id != id);

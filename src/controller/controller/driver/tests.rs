@@ -329,4 +329,5 @@ async fn a_transaction_that_was_left_open_is_aborted_before_anything_else() {
 }
 
 mod long_steps;
+mod new_voters;
 mod snapshots;

@@ -252,6 +252,10 @@ impl Quorum {
     }
 
     async fn ask_versions(&self, peer: &Peer) -> Result<ApiVersionsResponse, CallError> {
+        // A node may lead before its start is over. Until then, the pool's calls also reach a
+        // process that denies the expected id.
+        self.shared.try_address(peer).await?;
+
         let request = ApiVersionsRequest {
             client_software_name: Text::new("ottla"),
             client_software_version: Text::new(env!("CARGO_PKG_VERSION")),
