@@ -3,39 +3,38 @@
 // `expect` says why it cannot fail.
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 
-use std::ffi::{c_int, c_long};
 use std::process::ExitCode;
+use std::thread;
+use std::time::Duration;
 
-#[cfg(test)]
-mod tests;
 mod version;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-unsafe extern "C" {
-    fn mi_option_set(option: c_int, value: c_long);
-}
-
-/// `mi_option_purge_delay`, and `mi_option_arena_purge_mult`, which multiplies it for large pieces.
-const PURGE_DELAY: c_int = 15;
-const ARENA_PURGE_MULT: c_int = 24;
-
-/// How long memory that was freed stays with the process. By default it is a second: that many large
-/// requests can be more than the machine has.
-const PURGE_DELAY_MS: c_long = 10;
+/// How long freed memory stays with the process. A busy node reuses its buffers within this time.
+const PURGE_INTERVAL: Duration = Duration::from_millis(100);
 
 fn main() -> ExitCode {
-    // SAFETY: these only set numbers, and no other thread runs yet.
-    unsafe {
-        mi_option_set(PURGE_DELAY, PURGE_DELAY_MS);
-        mi_option_set(ARENA_PURGE_MULT, 1);
-    }
-
     if cfg!(panic = "unwind") {
         abort_on_panic();
     }
+
+    // A process that gets no thread still works, with more memory.
+    let _ = thread::Builder::new().name("ottla-purge".to_owned()).spawn(purge_freed_memory);
     ottla_cli::run(version::text())
+}
+
+/// Gives freed memory back to the system. By itself, mimalloc does that only after thousands of
+/// further allocations, so a node that becomes idle would keep the memory of its largest burst.
+///
+/// This thread must not read the environment, which the command line changes at its start.
+#[expect(clippy::disallowed_methods, reason = "the allocator is outside any `Env`")]
+fn purge_freed_memory() {
+    loop {
+        thread::sleep(PURGE_INTERVAL);
+        mimalloc::collect(true);
+    }
 }
 
 /// As the release profile does. Otherwise a panic would end only its task, and the broker would go on with a broken

@@ -25,14 +25,14 @@ const IMAGE_DIRS: [(&str, &str); 2] = [
     ("KAFKA_PROCESS_ROLES", "/var/lib/kafka/data"),
 ];
 
-/// Makes empty variables for flags count as not set, as they do for options. No other thread may run yet.
+/// Makes empty variables for flags count as not set, as they do for options. No other thread may read them yet.
 pub fn unset_empty_variables() {
     for (name, value) in variables() {
         if name.starts_with("OTTLA_")
             && name != "OTTLA_LOG_CLEANUP_POLICY"
             && value.trim().is_empty()
         {
-            // SAFETY: the caller has the only thread.
+            // SAFETY: only the allocator's thread runs beside the caller, and it reads no variable.
             unsafe { env::remove_var(name) };
         }
     }

@@ -109,13 +109,13 @@ pub fn run(command: &Command) -> Result<(), Failure> {
 }
 
 /// A flag ranks above the environment, so `--profile` hides the variables that name a cluster.
-/// No other thread may run yet.
+/// No other thread may read the environment yet.
 pub fn hide_variables(words: &[OsString]) {
     let is_flag = |word: &OsString| word.to_string_lossy().split('=').next() == Some("--profile");
 
     if words.iter().any(is_flag) {
         for name in CLUSTER_VARIABLES {
-            // SAFETY: the caller has the only thread.
+            // SAFETY: only the allocator's thread runs beside the caller, and it reads no variable.
             unsafe { env::remove_var(name) };
         }
     }

@@ -1,6 +1,7 @@
 //! The binary: flags and their variables, the ports file, signals, exit codes, kill -9.
 
 use std::fs;
+use std::io::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -394,4 +395,29 @@ fn a_connection_gives_its_large_buffer_back() {
         once_large.iter_mut().for_each(Wire::expect_service);
         resident_kib(&process) < 300 << 10
     });
+}
+
+#[test]
+fn the_memory_of_a_burst_returns_to_the_system_while_the_node_is_idle() {
+    const FRAME_BYTES: usize = 8 << 20;
+    const PEERS: usize = 12;
+    const BURST_KIB: u64 = (PEERS * FRAME_BYTES / 1024) as u64;
+    let dir = tempfile::tempdir().unwrap();
+    let process = Process::start(dir.path(), &[]);
+    Wire::connect(process.address()).expect_service();
+    let before = resident_kib(&process);
+
+    // Each produce request lacks its last byte, so the node holds all of them at once.
+    let mut unfinished = (FRAME_BYTES as u32 + 1).to_be_bytes().to_vec();
+    unfinished.resize(4 + FRAME_BYTES, 0);
+    unfinished[6..8].copy_from_slice(&PRODUCE.to_be_bytes());
+    let mut peers = Vec::from_iter((0..PEERS).map(|_| Wire::connect(process.address())));
+    for peer in &mut peers {
+        peer.stream.write_all(&unfinished).unwrap();
+    }
+    let grown_kib = || resident_kib(&process).saturating_sub(before);
+    eventually("the requests are in memory", || grown_kib() > BURST_KIB * 3 / 4);
+
+    drop(peers);
+    eventually("their memory is given back", || grown_kib() < BURST_KIB / 4);
 }
