@@ -12,9 +12,11 @@ from commands import get, http_url, metric, ottla
 from jumping_clock import JumpingClock
 
 ROUNDS, WARM_ROUNDS = 50, 5
+# The resident heap settles later than the counts: the pool of threads grows, and each thread keeps some freed pages.
+HEAP_WARM_ROUNDS = 25
 CLIENTS = 40
-# A name that the node keeps for ever shows in its heap: those of one kind add up to 9 MiB after the warm rounds.
-NAME_BYTES = 6000
+# A name that the node keeps for ever shows in its heap: those of one kind add up to 12 MiB after its warm rounds.
+NAME_BYTES = 16_000
 MINUTE, DAY = 60, 86_400
 SETTINGS = {
     "http.listener": "127.0.0.1:0",
@@ -176,7 +178,7 @@ def usage(node):
     )
 
 
-def test_fifty_rounds_of_churn_end_with_the_heap_descriptors_files_and_series_of_the_fifth(new_broker, tmp_path):
+def test_fifty_rounds_of_churn_leave_no_heap_descriptors_files_or_series_behind(new_broker, tmp_path):
     clock, node = JumpingClock(tmp_path), new_broker(SETTINGS)
     node.launcher = clock.launcher
     ottla(node.start(), "topic", "create", "lasting")
@@ -202,6 +204,7 @@ def test_fifty_rounds_of_churn_end_with_the_heap_descriptors_files_and_series_of
 
     # A leak is there in each of the last rounds. Work that is still going on is there only in some.
     warm = Usage(*map(max, zip(*rounds[:WARM_ROUNDS], strict=True)))
+    warm = warm._replace(heap_mib=max(used.heap_mib for used in rounds[:HEAP_WARM_ROUNDS]))
     last = Usage(*map(min, zip(*rounds[-WARM_ROUNDS:], strict=True)))
     assert all(now <= before + slack for now, before, slack in zip(last, warm, SLACK, strict=True)), (warm, last)
     node.stop()
