@@ -40,6 +40,9 @@ LETTERS = "dlq.bob"
 SUBJECT = "bob.values-value"
 # A node that is not optimized registers no larger schema in time.
 SCHEMA_FIELDS = 4000
+# A node remembers so many closed clients, and so many groups of each.
+CLOSED_CLIENTS = 4096
+GROUPS_PER_CLIENT = 8
 
 GROUPS = ["bob.long-topic", "bob.many-partitions", "bob.many-topics", "bob.long-client", "bob.commits0"]
 TOPICS = [WIDE, "bob.bomb", "bob.large", "bob.headers", "bob.escapes", "bob.values"]
@@ -135,6 +138,16 @@ def store_transactions(peer: Peer) -> None:
         store(peer, "InitProducerId", 2, {"transactional_id": f"bob.{number}{LONG}", "transaction_timeout_ms": 60_000})
 
 
+def store_clients(cluster: SecureCluster) -> None:
+    """Each has a long id, long names of groups, and a refusal. The node keeps the beginning of each text."""
+    for number in range(CLOSED_CLIENTS):
+        with contextlib.closing(cluster.login(USER)) as peer:
+            client_id = f"{number}{LONG[:1000]}"
+            own_groups = [f"bob.{index}{LONG[:1000]}" for index in range(GROUPS_PER_CLIENT)]
+            for group in (*own_groups, f"forbidden{LONG[:1000]}"):
+                peer.ask("Heartbeat", 4, {"group_id": group, "member_id": "unknown"}, client_id=client_id)
+
+
 def schema(fields: int) -> str:
     listed = [{"name": f"f{number}", "type": "int", "default": 0} for number in range(fields)]
     return json.dumps({"type": "record", "name": "Wide", "fields": listed}, separators=(",", ":"))
@@ -161,6 +174,7 @@ def prepare(cluster: SecureCluster) -> None:
     peer = cluster.login(USER)
     for part in (store_records, store_groups, store_queues, store_transactions):
         part(peer)
+    store_clients(cluster)
 
 
 def reads() -> Iterator[Request]:
@@ -169,6 +183,7 @@ def reads() -> Iterator[Request]:
     for path, column in (("topics", "records"), ("groups", "lag"), ("groups", "name"), ("queues", "waiting"), ("transactions", "id")):
         yield Request(f"GET {path}", {"sort": column})
     yield Request("GET broker/options", {"id": 1})
+    yield Request("GET clients", {"sort": "client_id"})
 
     for path in ("topic", "topic/options", "topic/summary", "topic/groups"):
         yield Request(f"GET {path}", {"name": WIDE})
