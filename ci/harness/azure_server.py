@@ -15,7 +15,7 @@ import brokers
 from clusters import wait_until
 
 INSTALLED = brokers.TARGET / "ci/azurite"
-PACKAGE = "azurite@3.37.0"
+PACKAGE = "azurite@3.38.0"
 ACCOUNT = "test"
 KEY = b"a dummy key"
 # Runs before the server, so that none of its libraries can call out either.
