@@ -344,10 +344,12 @@ impl Flusher {
             true => append(),
             false => Err(io::Error::from(io::ErrorKind::StorageFull).into()),
         };
-        if let Err(AppendError::Io(error)) = &appended
-            && is_out_of_resources(error)
-        {
-            self.warn_disk_full(error);
+        if let Err(AppendError::Io(error)) = &appended {
+            if is_out_of_resources(error) {
+                self.warn_disk_full(error);
+            } else {
+                self.condition().on_failed_append();
+            }
         }
         appended
     }
