@@ -56,15 +56,13 @@ pub(super) struct Readable {
 }
 
 impl Run {
-    /// Changes nothing. Only the batches whose offsets are `writable` may be written.
+    /// Changes nothing. Only damaged batches, and those whose offsets are `writable`, may be written.
     pub async fn place(&self, file: &DynFile, writable: &Range<Offset>) -> io::Result<Placement> {
         let found = read_readable(file, self.position, self.bytes.len()).await?;
         let anchor_at = self.position.saturating_sub(self.follows.size_bytes.into());
         let anchor = read_readable(file, anchor_at, HEADER_BYTES).await?;
 
-        let anchor_header = BatchHeader::parse(&anchor.bytes);
-        let mut is_anchored =
-            anchor_header.is_ok_and(|header| BatchMark::of(&header) == self.follows);
+        let mut is_anchored = has_header(&anchor.bytes, self.follows);
         let mut read_error = anchor.error.or(found.error);
         let mut placement = Placement::default();
 
@@ -73,10 +71,15 @@ impl Run {
             let header = BatchHeader::parse(&self.bytes[at..]).map_err(io::Error::other)?;
             let part = at..at + header.size_bytes() as usize;
             let batch = self.bytes.get(part.clone()).ok_or(io::ErrorKind::InvalidData)?;
-            let is_writable = writable.contains(&header.last_offset());
 
             let rest = found.bytes.get(at..).unwrap_or_default();
-            if rest.starts_with(batch) {
+            let is_intact = rest.starts_with(batch);
+            // A batch with the same header is this very batch, so it is written over wherever it
+            // lies. Otherwise its damage would also cost all acknowledged batches behind it.
+            let is_damaged = !is_intact && has_header(rest, BatchMark::of(&header));
+            let is_writable = is_damaged || writable.contains(&header.last_offset());
+
+            if is_intact || is_damaged {
                 is_anchored = true;
             } else if is_anchored {
                 let position = self.position + at as u64;
@@ -126,6 +129,11 @@ impl Placement {
             None => self.writes.push(part),
         }
     }
+}
+
+/// Whether `found` begins with the header that `mark` identifies.
+fn has_header(found: &[u8], mark: BatchMark) -> bool {
+    BatchHeader::parse(found).is_ok_and(|header| BatchMark::of(&header) == mark)
 }
 
 /// Whether an intact batch other than `ours` begins at `position`, where the file has `found`.

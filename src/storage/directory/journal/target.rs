@@ -39,7 +39,7 @@ pub(super) struct Target<'a> {
 }
 
 enum State {
-    /// Only batches with the offsets `writable` may be written.
+    /// Only batches with the offsets `writable` may be written, unless they replace a damaged copy.
     Found { file: DynFile, writable: Range<Offset> },
     /// The segment or its log is gone, or the name belongs to another topic. Retention, the only
     /// change that needs no void, has deleted the batches below `expired_end`.

@@ -383,6 +383,18 @@ fn what_another_program_has_written_stays_and_our_records_are_kept_beside_it() {
 }
 
 #[test]
+fn a_damaged_batch_below_the_recovery_point_is_replaced_and_costs_none_behind_it() {
+    let crashed = Crashed::new();
+    let mut synced = Vec::from_iter(crashed.batches[..3].iter().flat_map(Batch::to_bytes));
+    *synced.last_mut().unwrap() ^= 1;
+    crashed.disk.put(Path::new(SEGMENT), synced);
+    crashed.disk.put(Path::new("/a/recovery-point-offset-checkpoint"), b"0\n1\nt 0 3\n".to_vec());
+
+    assert_eq!(crashed.start().unwrap(), [0, 1, 2, 3, 4]);
+    assert!(crashed.kept().is_empty());
+}
+
+#[test]
 fn nothing_is_appended_to_a_segment_that_another_program_has_closed_or_replaced() {
     let changes: [fn(&Crashed); 2] = [
         |crashed| crashed.disk.put(Path::new("/a/t-0/00000000000000000001.log"), vec![]),
