@@ -16,7 +16,7 @@ import brokers
 import openapi_spec_validator
 import pytest
 import wire
-from clusters import Cluster, ask, wait_until
+from clusters import Cluster, ask, leaders, random_id, wait_until
 from confluent_kafka import Consumer, Producer
 from console_api import HTTP, SEEN, SPEC, Api
 from logins import tls_context
@@ -65,7 +65,12 @@ def test_every_node_shows_the_whole_cluster(cluster, orders):
 
 
 def test_the_clients_of_a_topic_are_listed_by_every_node(cluster):
-    topic = new_topic(cluster, "-p", 3, "-c", "max.message.bytes=1000")
+    # A client that asks too early is listed, and the wait in `new_topic` is one if a node lags. This makes it one each time.
+    topic = f"asked-early-{random_id()}"
+    for node in cluster.nodes.values():
+        assert leaders(node, topic) == {}
+
+    new_topic(cluster, "-p", 3, "-c", "max.message.bytes=1000", name=topic)
     ottla(cluster, "produce", topic, "-X", "client.id=shop", stdin=b"small\n")
     producer = Producer({"bootstrap.servers": cluster.address, "client.id": HOSTILE})
     producer.produce(topic, b"x" * 2000)
@@ -73,9 +78,10 @@ def test_the_clients_of_a_topic_are_listed_by_every_node(cluster):
 
     for api in map(Api, cluster.nodes.values()):
         page = api.get("clients", topic=topic, sort="client_id")
-        refused, shop = page["items"]
+        refused, early, shop = page["items"]
         assert (shop["client_id"], shop["writes"], shop["trouble"]) == ("shop", [topic], None)
         assert (refused["client_id"], refused["writes"], refused["last_refusal"]["error"]) == (HOSTILE, [], "MESSAGE_TOO_LARGE")
+        assert (early["writes"], early["last_refusal"]["error"]) == ([], "UNKNOWN_TOPIC_OR_PARTITION")
         assert page["warnings"] == [] and "since the start" in page["notes"][0]
 
     assert [row["client_id"] for row in api.get("clients", filter="SHOP")["items"]] == ["shop"]
