@@ -1,6 +1,8 @@
 """Busy partitions and connections share the descriptors of a node."""
 
 import contextlib
+import time
+from collections import Counter
 from pathlib import Path
 
 import batches
@@ -12,14 +14,23 @@ from clusters import ask, wait_until
 LIMIT = 512
 PARTITIONS = 280
 CONNECTIONS = 215
+RECORDS = 3
 WARNING = "more files are written than can stay open"
+# Ottla does not trust syncfs on a ramfs, and any user can mount one.
+WITHOUT_SYNCFS = f'mkdir -p "$0"; mount -t ramfs none "$0"; exec prlimit --nofile={LIMIT} "$@"'
+
+
+def written_partitions(connection, indexes):
+    """Sends a record to each of these partitions, and returns those that have acknowledged it."""
+    records = batches.batch([b"x"], timestamp=int(time.time() * 1000))
+    data = [{"index": index, "records": records} for index in indexes]
+    body = {"acks": -1, "timeout_ms": 10_000, "topic_data": [{"name": "busy", "partition_data": data}]}
+    [topic] = connection.ask("Produce", 9, body)["responses"]
+    return [partition["index"] for partition in topic["partition_responses"] if not partition["error_code"]]
 
 
 def writes_to_all(connection):
-    data = [{"index": index, "records": batches.batch([b"x"])} for index in range(PARTITIONS)]
-    body = {"acks": -1, "timeout_ms": 10_000, "topic_data": [{"name": "busy", "partition_data": data}]}
-    [topic] = connection.ask("Produce", 9, body)["responses"]
-    return not any(partition["error_code"] for partition in topic["partition_responses"])
+    return len(written_partitions(connection, range(PARTITIONS))) == PARTITIONS
 
 
 def open_segments(node):
@@ -47,3 +58,29 @@ def test_unsynced_segments_borrow_descriptors_until_connections_need_them(tmp_pa
 
         # The next writeback of the journal meets a segment that was closed.
         wait_until(lambda: writes_to_all(producer) and WARNING in node.log.read_text(), seconds=60)
+
+
+def test_without_syncfs_a_lack_of_descriptors_only_slows_the_writes(tmp_path):
+    with contextlib.ExitStack() as cleanup:
+        node = brokers.make("ottla", tmp_path, {"log.flush.offset.checkpoint.interval.ms": 2000})
+        cleanup.callback(node.discard)
+        node.launcher = ("unshare", "--map-root-user", "--mount", "sh", "-ec", WITHOUT_SYNCFS, str(node.data))
+        node.start()
+
+        # Each write begins a segment, whose files stay open until they are synced.
+        rolls = [{"name": "segment.ms", "value": "1"}]
+        topic = {"name": "busy", "num_partitions": PARTITIONS, "replication_factor": 1, "configs": rolls}
+        ask(node, "CreateTopics", 4, {"topics": [topic], "timeout_ms": 30_000})
+        producer = cleanup.enter_context(contextlib.closing(wire.Connection(node.address, timeout=120)))
+
+        acknowledged = Counter()
+
+        def has_written_to_each():
+            waiting = [index for index in range(PARTITIONS) if acknowledged[index] < RECORDS]
+            acknowledged.update(written_partitions(producer, waiting))
+            return acknowledged.total() == RECORDS * PARTITIONS
+
+        wait_until(has_written_to_each, seconds=120)
+
+        log = node.log.read_text()
+        assert WARNING in log and "ERROR" not in log

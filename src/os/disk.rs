@@ -216,8 +216,11 @@ impl Disk for TokioDisk {
     async fn sync_all(&self, dir: &Path) -> io::Result<()> {
         let root = self.files.root(dir)?;
         if !root.has_syncfs {
-            let dir = dir.to_owned();
-            return root.permits.file_system.run(move || sync_below(&dir)).await;
+            let sync_each = || {
+                let dir = dir.to_owned();
+                root.permits.file_system.run(move || sync_below(&dir))
+            };
+            return self.files.sync_with_descriptor(sync_each).await;
         }
         self.files.sync_all(root).await
     }

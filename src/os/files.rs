@@ -11,7 +11,8 @@
 //! The kernel reports a failed write-back only to descriptors that were open at that time. A later
 //! descriptor could sync "successfully" although data was lost. So files with unsynced writes keep their
 //! descriptors if possible. If not, the next sync of such a file is a sync of its whole file system,
-//! through a descriptor that is always open, and gets every error.
+//! through a descriptor that is always open, and gets every error. Where no such sync can be trusted,
+//! `shortage` syncs a file before it closes it.
 //!
 //! `eviction` chooses which descriptor to take. The order of locks is names, state, clock. While the clock is
 //! locked, the state of another handle is only tried.
@@ -25,33 +26,24 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock, RwLock, RwLockWriteGuard, Weak};
-use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
 use tokio::runtime;
 
-use self::eviction::Pressure;
 use self::write_out::Unsent;
+use super::WorkerThreads;
 use super::blocking::BlockingCalls;
-use super::bulk::BulkBudget;
 use super::permits::Permits;
 use super::sys::System;
-use super::{WorkerThreads, offload};
 use crate::env::disk::Open;
 
+mod discard;
 mod eviction;
+mod shortage;
 mod write_out;
 
 /// A reader that catches up needs the same two files for each fetch. So the latest ones stay open.
 const RECENT_MAX: usize = 64;
-
-/// Disk space is freed in steps of so many bytes. Larger ones take as long in all, but where the file system
-/// informs the device, each sync of a log then waits for up to 100 ms. Smaller ones may cut a large page, whose
-/// rest the kernel then fills with zeroes, even if a socket still has to send it.
-const FREED_BYTES: u64 = 2 << 20;
-
-/// A step that took longer has met a stall of the machine, and says nothing of the device.
-const FREE_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 pub struct Files {
     pub(super) system: &'static dyn System,
@@ -166,6 +158,8 @@ struct State {
     /// The same for writes that were unsynced when the descriptor was taken away. Only a sync of the whole
     /// device can make them durable safely.
     epoch_unseen: u64,
+    /// The error of a sync that nobody had asked for. The kernel will not report it again.
+    failure: Option<Errno>,
     unsent: Unsent,
 }
 
@@ -217,6 +211,7 @@ impl Files {
                 writes_synced: 0,
                 epoch_written: 0,
                 epoch_unseen: 0,
+                failure: None,
                 unsent: Unsent::default(),
             };
             let handle = Arc::new(Handle {
@@ -300,27 +295,6 @@ impl Files {
         Ok(self.forget(path)? || was_open)
     }
 
-    /// As `remove`, for a large file.
-    pub async fn discard(self: &Arc<Files>, path: &Path) -> io::Result<()> {
-        let (files, root, path) = (self.clone(), self.root_above(path), path.to_owned());
-        let budget = self.permits(root.as_deref()).bulk.clone();
-        let discard = move || {
-            let file = fs::File::options().write(true).open(&path);
-            let is_open = files.remove(&path, |path| fs::remove_file(path))?;
-
-            // With another link the file is still somebody's backup.
-            if let Ok(file) = file
-                && !is_open
-                && is_removed(&file)
-            {
-                // A full Btrfs may refuse a truncation. Closing the file then frees the rest.
-                _ = free(&file, &budget);
-            }
-            Ok(())
-        };
-        offload(self.removals(root.as_deref()), discard).await
-    }
-
     /// The descriptor through which the file system of `dir` is synced as a whole. It is kept, and serves the
     /// directories below, too.
     pub fn root(&self, dir: &Path) -> io::Result<Arc<Root>> {
@@ -357,6 +331,10 @@ impl Files {
 
     /// The entries of `dir`.
     pub async fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.sync_with_descriptor(|| self.try_sync_dir(dir)).await
+    }
+
+    async fn try_sync_dir(&self, dir: &Path) -> io::Result<()> {
         let path = dir.to_owned();
         let root = self.root_above(dir);
         match self
@@ -386,7 +364,6 @@ impl Files {
     }
 
     /// Descriptors held now.
-    #[cfg(test)]
     pub fn open_count(&self) -> usize {
         self.clock.lock().expect(NO_PANIC).open
     }
@@ -476,8 +453,7 @@ impl Files {
     fn open_descriptor(&self, path: &Path, how: Open) -> io::Result<(fs::File, bool)> {
         match open_descriptor(path, how) {
             Err(error) if is_no_descriptor(&error) => {
-                let open = self.clock.lock().expect(NO_PANIC).open;
-                self.take_descriptors(open - open.div_ceil(8), Pressure::Insist);
+                self.free_some_descriptors();
                 open_descriptor(path, how)
             }
             opened => opened,
@@ -599,6 +575,10 @@ impl Handle {
 
     /// Makes the writes so far durable.
     pub async fn sync(self: &Arc<Handle>) -> io::Result<()> {
+        self.files.sync_with_descriptor(|| self.try_sync()).await
+    }
+
+    async fn try_sync(self: &Arc<Handle>) -> io::Result<()> {
         let (writes, is_unseen) = {
             let mut state = self.state();
             state.unsent.take();
@@ -617,6 +597,9 @@ impl Handle {
         };
         self.permits().syncs.run(move || descriptor.sync_data()).await?;
         let mut state = self.state();
+        if let Some(failure) = state.failure {
+            return Err(failure.into());
+        }
         assert!(writes <= state.writes, "synced {writes} writes of {}", state.writes);
         state.writes_synced = state.writes_synced.max(writes);
         Ok(())
@@ -716,22 +699,6 @@ fn may_not_write(error: &io::Error) -> bool {
     matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem)
 }
 
-/// Frees the space of an unused file in small steps. For a whole GB at once the file system would be busy
-/// for a third of a second, or much longer if it also informs the device, and all syncs would wait.
-fn free(file: &fs::File, budget: &BulkBudget) -> io::Result<()> {
-    let mut len = file.metadata()?.len();
-    while len > 0 {
-        let freed = (len - 1) % FREED_BYTES + 1;
-        len -= freed;
-
-        let began = Instant::now();
-        file.set_len(len)?;
-        let pause = FREE_PAUSE_MAX.min(2 * began.elapsed());
-        std::thread::sleep(pause.max(budget.pause_after_freeing(freed)));
-    }
-    Ok(())
-}
-
 fn is_removed(file: &fs::File) -> bool {
     file.metadata().is_ok_and(|found| found.nlink() == 0)
 }
@@ -743,6 +710,8 @@ fn is_no_descriptor(error: &io::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[tokio::test]
@@ -778,18 +747,5 @@ mod tests {
         let root = files.root(dir.path()).unwrap();
         let journal = files.open(&dir.path().join("journal"), Open::New).unwrap();
         assert!(std::ptr::eq(journal.permits(), &root.permits));
-    }
-
-    #[tokio::test]
-    async fn a_file_with_another_link_keeps_its_bytes() {
-        let (files, dir) = (
-            Files::new(crate::sys::NATIVE, runtime::Handle::current(), 16),
-            tempfile::tempdir().unwrap(),
-        );
-        let [segment, backup] = ["segment", "backup"].map(|name| dir.path().join(name));
-        fs::write(&segment, "records").unwrap();
-        fs::hard_link(&segment, &backup).unwrap();
-        files.discard(&segment).await.unwrap();
-        assert_eq!(fs::read(backup).unwrap(), b"records");
     }
 }

@@ -68,8 +68,8 @@ impl Files {
     pub(super) fn warn_of_shortage(&self) {
         self.shortage_warning.call_once(|| {
             warn!(
-                "more files are written than can stay open, so writes wait for syncs of the whole \
-                file system: raise the limit (ulimit -n)"
+                "more files are written than can stay open, so writes wait for extra syncs: \
+                raise the limit (ulimit -n)"
             );
         });
     }

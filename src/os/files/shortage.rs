@@ -1,0 +1,134 @@
+//! Frees descriptors when the process has none left.
+//!
+//! Without syncfs an unsynced file must keep its descriptor, and the checkpoint that would sync it
+//! needs descriptors itself. So whoever finds none syncs a few files, and closes them.
+
+use std::io;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use rustix::io::Errno;
+
+use super::eviction::Pressure;
+use super::{Files, Handle, NO_PANIC, is_no_descriptor};
+
+/// One lack of descriptors syncs at most so many files, because its caller may hold a log's lock.
+const SYNCED_MAX: usize = 16;
+
+/// A sync tries so often to get a descriptor, which takes about a minute. Connections or other
+/// programs may have all of them.
+const ATTEMPTS_MAX: usize = 6000;
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+
+impl Files {
+    /// To be called when an open has found no descriptor. It may block its thread.
+    pub(super) fn free_some_descriptors(&self) {
+        let open = self.open_count();
+        let kept = open - open.div_ceil(8);
+        self.take_descriptors(kept, Pressure::Insist);
+        if self.open_count() < open {
+            return;
+        }
+
+        let clock = self.clock.lock().expect(NO_PANIC);
+        let oldest_first = Vec::from_iter(clock.queue.iter().cloned());
+        drop(clock);
+
+        let handles = oldest_first.iter().filter_map(Weak::upgrade);
+        let synced = handles.filter(|handle| handle.sync_to_close()).take(SYNCED_MAX).count();
+        if synced > 0 {
+            self.warn_of_shortage();
+            self.take_descriptors(kept, Pressure::Insist);
+        }
+    }
+
+    /// Runs a sync that may have to open what it syncs, and repeats it while no descriptor is free.
+    /// That is safe, because only the open has failed. Its error would take a sound disk offline.
+    pub(crate) async fn sync_with_descriptor<F>(&self, sync: impl Fn() -> F) -> io::Result<()>
+    where
+        F: Future<Output = io::Result<()>>,
+    {
+        for _ in 1..ATTEMPTS_MAX {
+            match sync().await {
+                Err(error) if is_no_descriptor(&error) => {}
+                synced => return synced,
+            }
+
+            // The pause comes first, or others would take what is freed.
+            tokio::time::sleep(RETRY_INTERVAL).await;
+            self.blocking.run(|| self.free_some_descriptors());
+        }
+        sync().await
+    }
+}
+
+impl Handle {
+    /// Syncs the file, so that it can give up its descriptor. Returns whether it has tried that.
+    ///
+    /// The kernel reports a failed write-back to only one sync of a descriptor. So this one runs
+    /// only while nobody else has the descriptor, and keeps its error for all later ones.
+    fn sync_to_close(&self) -> bool {
+        let Ok(mut state) = self.state.try_lock() else { return false };
+        let needs_sync = state.writes > state.writes_synced && state.failure.is_none();
+        let unshared = state.descriptor.as_ref().filter(|it| Arc::strong_count(it) == 1);
+        let Some(descriptor) = unshared.filter(|_| needs_sync && state.name.is_some()) else {
+            return false;
+        };
+
+        match descriptor.sync_data() {
+            Ok(()) => state.writes_synced = state.writes,
+            Err(error) => state.failure = Some(Errno::from_io_error(&error).unwrap_or(Errno::IO)),
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::symlink;
+    use std::path::Path;
+
+    use tokio::runtime;
+
+    use super::*;
+    use crate::env::disk::Open;
+    use crate::sys::NATIVE;
+
+    /// No directory is locked, so nothing can be left to a syncfs.
+    fn unsynced_file(path: &Path) -> (Arc<Files>, Arc<Handle>) {
+        let files = Files::new(NATIVE, runtime::Handle::current(), 8);
+        let handle = files.open(path, Open::OrCreate).unwrap();
+        handle.wrote(handle.descriptor().unwrap(), None);
+        (files, handle)
+    }
+
+    #[tokio::test]
+    async fn an_unsynced_file_is_synced_and_closed_unless_its_descriptor_is_in_use() {
+        let dir = tempfile::tempdir().unwrap();
+        let (files, handle) = unsynced_file(&dir.path().join("file"));
+
+        let in_use = handle.descriptor().unwrap();
+        files.free_some_descriptors();
+        assert!(handle.is_open());
+
+        drop(in_use);
+        files.free_some_descriptors();
+        assert!(!handle.is_open());
+        handle.sync().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn the_error_of_a_sync_that_was_to_free_a_descriptor_fails_the_next_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        symlink("/dev/null", &path).unwrap();
+        let (files, handle) = unsynced_file(&path);
+        files.free_some_descriptors();
+
+        // As after a failed write-back, the kernel has nothing more to report.
+        let sound = fs::File::create(dir.path().join("sound")).unwrap();
+        assert!(handle.state().descriptor.replace(Arc::new(sound)).is_some());
+        assert!(handle.sync().await.is_err());
+    }
+}
