@@ -314,15 +314,6 @@ impl LogDirectory {
         }
     }
 
-    /// A failed append has no effect, and the next one may succeed. But a file system that has shut
-    /// down or turned read-only fails all of them, and then nothing is left to sync. This sync tells
-    /// the two cases apart: if it fails, the directory is offline.
-    pub(crate) async fn sync_after_failed_append(&self) {
-        if self.condition().take_failed_append() && self.flusher.offline().is_none() {
-            let _ = self.sync_names().await;
-        }
-    }
-
     /// Whether the flusher has synced anything since the last call.
     pub fn has_flushed(&self) -> bool {
         let counts = self.flusher.counts();

@@ -108,6 +108,8 @@ pub struct Log<E: Env> {
     cleaned_end: Option<Offset>,
     /// After a failed write, memory and disk may differ. Then nothing more is appended.
     failed: bool,
+    /// The disk has failed an append, and none has succeeded since.
+    has_append_failed: bool,
 }
 
 /// The options of one log, in Kafka's words and units.
@@ -223,6 +225,11 @@ impl<E: Env> Log<E> {
     /// Whether a write has failed, so that nothing can be appended until the log is opened again.
     pub fn is_failed(&self) -> bool {
         self.failed
+    }
+
+    /// Notes that the disk has failed an append. Returns whether it has also failed the one before.
+    pub(crate) fn on_failed_append(&mut self) -> bool {
+        std::mem::replace(&mut self.has_append_failed, true)
     }
 
     pub fn latest_epoch(&self) -> Option<LeaderEpoch> {

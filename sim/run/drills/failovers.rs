@@ -18,6 +18,7 @@ use super::{
     Drills, MOVE_REPORTED_MS, Outcome, PATIENCE_MS, PROMPT_MS, batch, expect, expect_code, text,
 };
 use crate::check::state::log_dir;
+use crate::disk::faults::Fault;
 use crate::disk::power_loss::SurvivingWrites;
 use crate::disk::volume::Volume;
 use crate::plan::{DATA_DIR, SECOND_DIR};
@@ -63,7 +64,14 @@ impl Drills {
         let (disk, log) = (self.world.disk(leader), format!("{}-0", self.topic));
         let dir = disk.with_volume(|volume| log_dir(volume, &log));
         expect("directory", &dir, &Path::new(SECOND_DIR).join(log))?;
-        self.fail_second_dir(leader);
+        if self.prng.fork(2).happens(0.5) {
+            self.fail_second_dir(leader);
+        } else {
+            // Only writes fail, and all syncs succeed.
+            let failing = Some(Path::new(SECOND_DIR));
+            (3..9).for_each(|nth| disk.arm(Fault::FailWrite, failing, self.prng.fork(nth)));
+            self.produce(leader, 10).await?;
+        }
         self.produce(leader, 10).await?;
         within!(self, 3000 + PROMPT_MS, self.takes_records(follower).await);
         let directories = self.checker.image().broker(id_of(leader)).map(|it| it.directories.len());
@@ -74,10 +82,7 @@ impl Drills {
         )?;
         let described = DescribeLogDirsRequest { topics: None };
         self.expect_error(Target::broker(leader), &described, ErrorCode::KafkaStorageError).await?;
-        self.world.kill(leader, Kill::Process);
-        self.world.start(leader);
-        within!(self, PATIENCE_MS, self.is_healthy());
-        Ok(())
+        self.mend_and_restart(leader, Kill::Process).await
     }
 
     /// A replica has just left a directory that fails. It leads again when the controller hears where it is.

@@ -18,7 +18,6 @@ pub struct DiskCondition {
     pub syncs: RunningCalls,
     pub appends: RunningCalls,
     was_full: AtomicBool,
-    has_append_failed: AtomicBool,
     /// It has been full since it was last healthy.
     is_full: watch::Sender<bool>,
     is_blocked: AtomicBool,
@@ -75,16 +74,6 @@ impl DiskCondition {
     /// Whether a write has found no space since the last call.
     pub fn take_full(&self) -> bool {
         self.was_full.swap(false, Ordering::Relaxed)
-    }
-
-    /// To be called when an append has failed for another reason than a lack of space or descriptors.
-    pub(crate) fn on_failed_append(&self) {
-        self.has_append_failed.store(true, Ordering::Relaxed);
-    }
-
-    /// Whether an append has failed in that way since the last call.
-    pub(crate) fn take_failed_append(&self) -> bool {
-        self.has_append_failed.swap(false, Ordering::Relaxed)
     }
 
     pub fn set(&self, state: (Health, bool), is_blocked: bool) {

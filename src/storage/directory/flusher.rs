@@ -46,10 +46,11 @@ use crate::env::erased::DynEnv;
 use crate::env::erased::disk::DynFile;
 use crate::env::nonblocking::assert_may_block;
 use crate::env::{Env, probe};
+use crate::log::Log;
 use crate::log::append::AppendError;
 use crate::log::flush_batch::FlushBatch;
 use crate::log::small_appends::Unflushed;
-use crate::log::write_error::{is_disk_full, is_out_of_resources, is_too_many_open_files};
+use crate::log::write_error::{is_disk_full, is_too_many_open_files};
 use crate::log::writeback::{SegmentPrefix, Writeback};
 use crate::metrics::histogram::{Distribution, Histogram};
 use crate::types::{DirectoryId, Instant, Offset, TopicIdPartition};
@@ -337,19 +338,16 @@ impl Flusher {
     /// operations that free more. Leaders, followers and moves all append through this.
     pub(crate) fn append_if_space<T>(
         &self,
-        append: impl FnOnce() -> Result<T, AppendError>,
+        log: &mut Log<DynEnv>,
+        append: impl FnOnce(&mut Log<DynEnv>) -> Result<T, AppendError>,
     ) -> Result<T, AppendError> {
         let _running = self.begin_write();
         let appended = match self.reserve().is_intact() {
-            true => append(),
+            true => append(log),
             false => Err(io::Error::from(io::ErrorKind::StorageFull).into()),
         };
         if let Err(AppendError::Io(error)) = &appended {
-            if is_out_of_resources(error) {
-                self.warn_disk_full(error);
-            } else {
-                self.condition().on_failed_append();
-            }
+            self.on_append_error(log, error);
         }
         appended
     }

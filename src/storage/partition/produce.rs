@@ -235,7 +235,7 @@ impl Partition {
         state: &mut State,
         append: impl FnOnce(&mut Log<DynEnv>) -> Result<AppendInfo, AppendError>,
     ) -> Result<AppendInfo, ProduceError> {
-        let appended = self.flusher.append_if_space(|| append(&mut state.log));
+        let appended = self.flusher.append_if_space(&mut state.log, append);
         let info = appended.inspect_err(|error| self.take_offline_if_failed(state, error))?;
         if !info.duplicate {
             self.report_appended(&info, state.replica.leader_epoch());

@@ -316,8 +316,9 @@ impl Partition {
             return Ok(truncation);
         }
         let base = state.log.end();
-        let append = || state.log.append_as_follower(batches, fetch.leader_epoch, now_ms);
-        let appended = self.flusher.append_if_space(append);
+        let appended = self.flusher.append_if_space(&mut state.log, |log| {
+            log.append_as_follower(batches, fetch.leader_epoch, now_ms)
+        });
         let end = state.log.end();
         if end > base {
             let written = batches.iter().take_while(|batch| batch.next_offset() <= end);

@@ -111,7 +111,6 @@ impl Storage {
 
             self.pack_unused_partitions(directory);
             directory.sync_metadata_offset().await;
-            directory.sync_after_failed_append().await;
             let due = due || waits;
             if !directory.has_flushed() && !due {
                 continue;

@@ -266,8 +266,9 @@ impl Storage {
             return Err(io::Error::from(io::ErrorKind::InvalidData).into());
         }
         let now_ms = self.env.clock().wall_ms();
-        let append = || copy.log.append_as_follower(&batches, LeaderEpoch(i32::MAX), now_ms);
-        let Offset(end) = moving.to.flusher.append_if_space(append)?;
+        let Offset(end) = moving.to.flusher.append_if_space(&mut copy.log, |log| {
+            log.append_as_follower(&batches, LeaderEpoch(i32::MAX), now_ms)
+        })?;
         moving.copied_end.store(end, Ordering::Relaxed);
         moving.copied_bytes.store(copy.log.size_bytes(), Ordering::Relaxed);
         self.copy_throttle.record(len, false, self.copy_rate(), self.env.clock().now());

@@ -1,7 +1,5 @@
 //! Nodes that start with an old copy of a disk, a new one, or one that has failed.
 
-use ottla_testkit::memory::Call;
-
 use super::*;
 use crate::env::disk::Disk;
 
@@ -126,27 +124,5 @@ fn a_node_starts_without_a_failed_disk_and_uses_it_again_when_it_is_repaired() {
             cluster.wait_until_ready().await;
             cluster.wait_for_isr(&second, 3).await;
         }
-    });
-}
-
-#[test]
-fn an_idle_leader_whose_file_system_has_stopped_is_replaced_after_the_first_failed_append() {
-    run(async {
-        // Without idle records and after the last checkpoint, nothing syncs by itself.
-        let cluster = Cluster::start_with(vec![("metadata.max.idle.interval.ms", "0")]).await;
-        let topic = cluster.create_on("quiet", &[1, 2, 3]).await;
-        let mut writer = Appender::new(&cluster).await;
-        writer.write(&topic, 3).await;
-        sleep(Duration::from_secs(130)).await;
-
-        let leader = cluster.leader(&topic).await;
-        cluster.nodes[leader - 1].as_ref().unwrap().disk.set_hook(|_, call| match call {
-            Call::Read => Ok(()),
-            _ => Err(std::io::Error::other("the file system has shut down")),
-        });
-
-        writer.write(&topic, 3).await;
-        assert_ne!(cluster.leader(&topic).await, leader);
-        assert_eq!(cluster.read(&topic, 6).await, writer.written);
     });
 }

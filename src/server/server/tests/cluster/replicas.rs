@@ -1,5 +1,7 @@
 //! Tests of what happens to the replicas of a cluster when brokers or their disks misbehave.
 
+use ottla_testkit::memory::Call;
+
 use super::*;
 use crate::client::fetch::{Fetched, fetched_partitions};
 use crate::client::fetch_session::request_without_session;
@@ -439,4 +441,29 @@ fn a_leader_whose_reads_hang_hands_over_and_returns() {
         disk.set_sleeping_calls(SleepingCalls::default());
         cluster.wait_for_isr(&topic, 3).await;
     });
+}
+
+#[test]
+fn an_idle_leader_whose_appends_keep_failing_is_replaced_whether_or_not_its_syncs_work() {
+    for failing in [&[Call::Write][..], &[Call::Write, Call::Remove, Call::Sync]] {
+        run(async {
+            // Without idle records and after the last checkpoint, nothing else writes or syncs.
+            let cluster = Cluster::start_with(vec![("metadata.max.idle.interval.ms", "0")]).await;
+            let topic = cluster.create_on("quiet", &[1, 2, 3]).await;
+            let mut writer = Appender::new(&cluster).await;
+            writer.write(&topic, 3).await;
+            sleep(Duration::from_secs(130)).await;
+
+            let leader = cluster.leader(&topic).await;
+            let disk = &cluster.nodes[leader - 1].as_ref().unwrap().disk;
+            disk.set_hook(move |_, call| match failing.contains(&call) {
+                true => Err(std::io::Error::other("the disk has failed")),
+                false => Ok(()),
+            });
+
+            writer.write(&topic, 3).await;
+            assert_ne!(cluster.leader(&topic).await, leader);
+            assert_eq!(cluster.read(&topic, 6).await, writer.written);
+        });
+    }
 }
