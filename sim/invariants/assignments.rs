@@ -53,6 +53,13 @@ impl AssignmentChecker {
             assigned.difference(&holder.partitions).copied().cold_collect();
         // It has what it is to give up until it says that it did.
         holder.partitions.extend(&new);
+
+        // A response that took a whole session may be older than the end of that session, and than
+        // what the others have got since.
+        if holder.until <= now {
+            return Ok(());
+        }
+
         for (other, holder) in &self.holders {
             let taken = holder.partitions.intersection(&new).next();
             if let Some((topic, partition)) = taken
@@ -134,6 +141,23 @@ mod tests {
         }
         assert!(!gives(&mut checker, "c", &[1], 6));
         assert!(gives(&mut checker, "d", &[0], 10));
+    }
+
+    #[test]
+    fn a_response_that_took_a_whole_session_is_judged_alike_before_and_after_the_next_one() {
+        let late = |checker: &mut AssignmentChecker, at| {
+            let times = (Duration::ZERO, Duration::from_secs(at));
+            checker.on_response("late", Some(&set(&[0])), times, Some(SESSION)).is_ok()
+        };
+
+        let mut checker = AssignmentChecker::default();
+        assert!(late(&mut checker, 11) && gives(&mut checker, "next", &[0], 11));
+        let mut checker = AssignmentChecker::default();
+        assert!(gives(&mut checker, "next", &[0], 11) && late(&mut checker, 11));
+
+        let mut checker = AssignmentChecker::default();
+        assert!(gives(&mut checker, "next", &[0], 8));
+        assert!(!late(&mut checker, 8), "its session cannot be over");
     }
 
     #[test]
