@@ -298,6 +298,7 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     nodes.iter().for_each(|node| world.start(*node));
     wait_for_metadata(&world, &operator, &checker, &plan).await?;
     wait_for_ports(&world, &plan).await;
+    wait_for_commits(&world, &checker).await;
     restore::keep_remains(&world, &backup);
     observers.history_watch.end();
     start_client(&world, &workload, Role::LastReader);
@@ -678,6 +679,15 @@ async fn wait_for_metadata(
             return Err(violation_failure(Violation::new(Invariant::ServesOnceHealed, evidence)));
         }
         world.sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// The last reader stops at the high watermark, which may still lie before what a producer with
+/// `acks=1` has written last. If it stays there, the check of the history finds them missing.
+async fn wait_for_commits(world: &World, checker: &StateChecker) {
+    let until = world.now() + SETTLE_MAX;
+    while checker.has_uncommitted_acknowledgements() && world.now() < until {
+        world.sleep(Duration::from_millis(10)).await;
     }
 }
 

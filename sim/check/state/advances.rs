@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ottla::metadata::topic::PartitionRegistration;
 use ottla::types::{LeaderEpoch, Offset, TopicId, TopicIdPartition};
 
-use super::{Log, State, StateChecker};
+use super::{Log, LogState, State, StateChecker};
 use crate::check::progress::Step;
 use crate::plan::{NodeRole, Plan};
 use crate::world::{World, id_of, node_of};
@@ -28,6 +28,16 @@ impl StateChecker {
     pub fn committed_end(&self, id: TopicIdPartition) -> Offset {
         let state = self.state.lock().unwrap();
         state.committed_logs.get(&id).map_or(Offset(0), |committed| committed.end())
+    }
+
+    /// Whether a leader has acknowledged records with `acks=1` that no reader may see yet.
+    pub fn has_uncommitted_acknowledgements(&self) -> bool {
+        let state = self.state.lock().unwrap();
+        state.logs.iter().any(|(log, LogState { replica, .. })| {
+            let partition = state.metadata.image().partition(log.topic, log.partition);
+            let leads = partition.is_some_and(|it| it.leader == Some(id_of(log.node)));
+            leads && replica.acknowledged_end.min(replica.end) > replica.committed_end
+        })
     }
 }
 

@@ -40,7 +40,7 @@ pub struct Replica {
     pub committed_end: Offset,
     /// What any process of the node has said, and all must keep.
     pub durable_end: Offset,
-    acknowledged_end: Offset,
+    pub acknowledged_end: Offset,
     deleted_end: Offset,
     /// The highest start that the log has had before a truncation moved its start back. A new
     /// follower does that if the leader's start is within a batch.
