@@ -217,8 +217,11 @@ impl Disk for TokioDisk {
         let root = self.files.root(dir)?;
         if !root.has_syncfs {
             let sync_each = || {
-                let dir = dir.to_owned();
-                root.permits.file_system.run(move || sync_below(&dir))
+                let (dir, checked) = (dir.to_owned(), root.clone());
+                root.permits.file_system.run(move || {
+                    sync_below(&dir)?;
+                    Ok(checked.wait_for_failure()?)
+                })
             };
             return self.files.sync_with_descriptor(sync_each).await;
         }

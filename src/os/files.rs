@@ -113,13 +113,23 @@ pub struct Root {
 }
 
 impl Root {
-    fn sync(&self, syncfs: impl FnOnce(&fs::File) -> Result<(), Errno>) -> Result<(), Errno> {
+    /// Makes a call that may take the kernel's report of a failed write-back away from others.
+    fn sync(&self, call: impl FnOnce(&fs::File) -> Result<(), Errno>) -> Result<(), Errno> {
         let syncing = self.syncing.read().expect(NO_PANIC);
-        if let Err(error) = syncfs(&self.dir) {
+        if let Err(error) = call(&self.dir) {
             self.failure.get_or_init(|| error);
         }
         drop(syncing);
+        self.wait_for_failure()
+    }
+
+    /// As `known_failure`, after the calls of `sync` that run now have ended. It blocks its thread.
+    pub(super) fn wait_for_failure(&self) -> Result<(), Errno> {
         drop(self.syncing.write().expect(NO_PANIC));
+        self.known_failure()
+    }
+
+    fn known_failure(&self) -> Result<(), Errno> {
         self.failure.get().map_or(Ok(()), |error| Err(*error))
     }
 
@@ -158,8 +168,6 @@ struct State {
     /// The same for writes that were unsynced when the descriptor was taken away. Only a sync of the whole
     /// device can make them durable safely.
     epoch_unseen: u64,
-    /// The error of a sync that nobody had asked for. The kernel will not report it again.
-    failure: Option<Errno>,
     unsent: Unsent,
 }
 
@@ -211,7 +219,6 @@ impl Files {
                 writes_synced: 0,
                 epoch_written: 0,
                 epoch_unseen: 0,
-                failure: None,
                 unsent: Unsent::default(),
             };
             let handle = Arc::new(Handle {
@@ -597,8 +604,8 @@ impl Handle {
         };
         self.permits().syncs.run(move || descriptor.sync_data()).await?;
         let mut state = self.state();
-        if let Some(failure) = state.failure {
-            return Err(failure.into());
+        if let Some(root) = self.directory.root() {
+            root.known_failure()?;
         }
         assert!(writes <= state.writes, "synced {writes} writes of {}", state.writes);
         state.writes_synced = state.writes_synced.max(writes);

@@ -66,19 +66,21 @@ impl Handle {
     /// Syncs the file, so that it can give up its descriptor. Returns whether it has tried that.
     ///
     /// The kernel reports a failed write-back to only one sync of a descriptor. So this one runs
-    /// only while nobody else has the descriptor, and keeps its error for all later ones.
+    /// only while nobody else has the descriptor, and the log directory keeps its error: a later
+    /// sync may open the file anew, after this handle is gone.
     fn sync_to_close(&self) -> bool {
+        let Some(root) = self.directory.root() else { return false };
         let Ok(mut state) = self.state.try_lock() else { return false };
-        let needs_sync = state.writes > state.writes_synced && state.failure.is_none();
+        let needs_sync = state.writes > state.writes_synced;
         let unshared = state.descriptor.as_ref().filter(|it| Arc::strong_count(it) == 1);
         let Some(descriptor) = unshared.filter(|_| needs_sync && state.name.is_some()) else {
             return false;
         };
 
-        match descriptor.sync_data() {
-            Ok(()) => state.writes_synced = state.writes,
-            Err(error) => state.failure = Some(Errno::from_io_error(&error).unwrap_or(Errno::IO)),
-        }
+        let as_errno = |error: io::Error| Errno::from_io_error(&error).unwrap_or(Errno::IO);
+        // After an error each sync in the directory fails, so the descriptor is not needed either.
+        let _kept_by_root = root.sync(|_| descriptor.sync_data().map_err(as_errno));
+        state.writes_synced = state.writes;
         true
     }
 }
@@ -92,43 +94,51 @@ mod tests {
     use tokio::runtime;
 
     use super::*;
-    use crate::env::disk::Open;
-    use crate::sys::NATIVE;
+    use crate::disk::TokioDisk;
+    use crate::env::disk::{Disk, Open};
+    use crate::sys::portable::Portable;
 
-    /// No directory is locked, so nothing can be left to a syncfs.
-    fn unsynced_file(path: &Path) -> (Arc<Files>, Arc<Handle>) {
-        let files = Files::new(NATIVE, runtime::Handle::current(), 8);
-        let handle = files.open(path, Open::OrCreate).unwrap();
+    /// The file is in a log directory without syncfs.
+    fn unsynced_file(path: &Path) -> (TokioDisk, Arc<Handle>) {
+        let disk = TokioDisk::on_system(&Portable, runtime::Handle::current(), 8);
+        assert!(!disk.has_syncfs(path.parent().unwrap()));
+
+        let handle = disk.files.open(path, Open::OrCreate).unwrap();
         handle.wrote(handle.descriptor().unwrap(), None);
-        (files, handle)
+        (disk, handle)
     }
 
     #[tokio::test]
     async fn an_unsynced_file_is_synced_and_closed_unless_its_descriptor_is_in_use() {
         let dir = tempfile::tempdir().unwrap();
-        let (files, handle) = unsynced_file(&dir.path().join("file"));
+        let (disk, handle) = unsynced_file(&dir.path().join("file"));
 
         let in_use = handle.descriptor().unwrap();
-        files.free_some_descriptors();
+        disk.files.free_some_descriptors();
         assert!(handle.is_open());
 
         drop(in_use);
-        files.free_some_descriptors();
+        disk.files.free_some_descriptors();
         assert!(!handle.is_open());
         handle.sync().await.unwrap();
+        disk.sync_all(dir.path()).await.unwrap();
     }
 
     #[tokio::test]
-    async fn the_error_of_a_sync_that_was_to_free_a_descriptor_fails_the_next_one() {
+    async fn the_error_of_a_sync_that_was_to_free_a_descriptor_fails_all_later_ones() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         symlink("/dev/null", &path).unwrap();
-        let (files, handle) = unsynced_file(&path);
-        files.free_some_descriptors();
+        let (disk, handle) = unsynced_file(&path);
+        disk.files.free_some_descriptors();
 
         // As after a failed write-back, the kernel has nothing more to report.
-        let sound = fs::File::create(dir.path().join("sound")).unwrap();
-        assert!(handle.state().descriptor.replace(Arc::new(sound)).is_some());
+        fs::remove_file(&path).unwrap();
+        fs::File::create(&path).unwrap();
         assert!(handle.sync().await.is_err());
+
+        drop(handle);
+        assert!(disk.sync_all(dir.path()).await.is_err());
+        assert!(disk.files.open(&path, Open::Existing).unwrap().sync().await.is_err());
     }
 }
