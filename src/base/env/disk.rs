@@ -10,7 +10,7 @@
 //!    Another sync could succeed without them (fsyncgate), so it is never retried: the directory goes
 //!    offline. Only after `drop_cache` do reads show what is on the disk.
 //! 5. Any call may fail, with no space, or stall. A failed write may have been carried out in part. If too
-//!    many files are open, only `open`, `list` and `lock` fail.
+//!    many files are open, `open`, `list` and `lock` fail. A sync then waits, and fails only after a minute.
 //!
 //! The calls that are not `async` touch the kernel's caches and return in microseconds on a warm
 //! machine; long runs of them belong in `Env::offload`. If one that writes blocks all the same, other tasks go on.

@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use rustix::io::Errno;
+use tokio::time::Instant;
 
 use super::eviction::Pressure;
 use super::{Files, Handle, NO_PANIC, is_no_descriptor};
@@ -15,9 +16,8 @@ use super::{Files, Handle, NO_PANIC, is_no_descriptor};
 /// One lack of descriptors syncs at most so many files, because its caller may hold a log's lock.
 const SYNCED_MAX: usize = 16;
 
-/// A sync tries so often to get a descriptor, which takes about a minute. Connections or other
-/// programs may have all of them.
-const ATTEMPTS_MAX: usize = 6000;
+/// A sync tries so long to get a descriptor. Connections or other programs may have all of them.
+const PATIENCE: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Files {
@@ -48,17 +48,27 @@ impl Files {
     where
         F: Future<Output = io::Result<()>>,
     {
-        for _ in 1..ATTEMPTS_MAX {
-            match sync().await {
-                Err(error) if is_no_descriptor(&error) => {}
+        self.sync_within(PATIENCE, sync).await
+    }
+
+    async fn sync_within<F>(&self, patience: Duration, sync: impl Fn() -> F) -> io::Result<()>
+    where
+        F: Future<Output = io::Result<()>>,
+    {
+        let mut first_lack = None;
+        loop {
+            let lack = match sync().await {
+                Err(error) if is_no_descriptor(&error) => error,
                 synced => return synced,
+            };
+            if first_lack.get_or_insert_with(Instant::now).elapsed() >= patience {
+                return Err(lack);
             }
 
             // The pause comes first, or others would take what is freed.
             tokio::time::sleep(RETRY_INTERVAL).await;
             self.blocking.run(|| self.free_some_descriptors());
         }
-        sync().await
     }
 }
 
@@ -87,7 +97,9 @@ impl Handle {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
     use std::fs;
+    use std::future::ready;
     use std::os::unix::fs::symlink;
     use std::path::Path;
 
@@ -122,6 +134,24 @@ mod tests {
         assert!(!handle.is_open());
         handle.sync().await.unwrap();
         disk.sync_all(dir.path()).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_sync_that_finds_no_descriptor_is_repeated_until_its_patience_ends() {
+        let files = Files::new(&Portable, runtime::Handle::current(), 8);
+        let attempts = Cell::new(0);
+        let lacking_before = |attempt_that_works| {
+            attempts.set(attempts.get() + 1);
+            let works = attempts.get() == attempt_that_works;
+            ready(if works { Ok(()) } else { Err(Errno::MFILE.into()) })
+        };
+        files.sync_with_descriptor(|| lacking_before(3)).await.unwrap();
+        assert_eq!(attempts.replace(0), 3);
+
+        let (patience, began) = (5 * RETRY_INTERVAL, Instant::now());
+        let error = files.sync_within(patience, || lacking_before(100)).await.unwrap_err();
+        assert!(is_no_descriptor(&error));
+        assert!(began.elapsed() >= patience);
     }
 
     #[tokio::test]
