@@ -1,6 +1,7 @@
 """A real Kafka throttles the mirror. It answers a fetch above a quota without any partition."""
 
 import os
+import time
 
 import brokers
 import pytest
@@ -9,6 +10,7 @@ from commands import ottla
 from . import sources, topics
 
 KB = 1000
+NO_BATCH_PASSES = "THROTTLING_QUOTA_EXCEEDED (89): a quota lets no batch pass"
 
 
 @pytest.fixture(scope="module")
@@ -48,8 +50,23 @@ def test_a_batch_that_the_quota_never_admits_is_named_and_other_topics_go_on(kaf
 
     mirror.start(f"{prefix}-*").wait_for_line(f"{large} is mirrored")
     status = mirror.ask("status", large, code=10).stderr
-    assert f"{large}-0: reading the source: THROTTLING_QUOTA_EXCEEDED (89): a quota lets no batch pass" in status
+    assert f"{large}-0: reading the source: {NO_BATCH_PASSES}" in status
 
     topics.write(kafka, small, range(10))
     topics.wait_until_copied(mirror, kafka, copy, small)
-    assert "consumer_byte_rate" in mirror.wait_for_line(f"{large}-0")
+    line = mirror.wait_for_line(NO_BATCH_PASSES)
+    assert f"{large}-0" in line and "consumer_byte_rate" in line and small not in line
+
+
+def test_a_batch_that_comes_during_the_pause_for_a_large_one_is_not_blamed(kafka, copy, new_mirror):
+    mirror = limited(new_mirror, kafka, copy, f"consumer_byte_rate={25 * KB}")
+    topic = topics.create(kafka, topics.unique("pair"), 2)
+    topics.write(kafka, topic, [os.urandom(900 * KB)], partition=1)
+
+    # Kafka answers the first fetch with a pause of 34 s, which is longer than the mirror's patience.
+    mirror.start(topic).wait_for_line(f"{topic} is mirrored")
+    time.sleep(10)
+    topics.write(kafka, topic, range(10), partition=0)
+
+    mirror.wait_until("a copy of the small batch", lambda: topics.offsets(copy, topic) == [10, 0])
+    assert f"{topic}-0: reading the source: {NO_BATCH_PASSES}" not in mirror.printed()

@@ -216,10 +216,20 @@ impl<'a> Copier<'a> {
     async fn on_fetched(&mut self, fetched: Fetched) -> Pending {
         let mut pending = Pending::default();
         self.fetch_count += 1;
+        let fetched = match fetched.answer {
+            Err(failed) if failed.is_throttled() => {
+                self.fetch_one_batch(fetched.keys, failed.muted_for).await
+            }
+            _ => fetched,
+        };
+
         let answer = match fetched.answer {
             Ok(answer) => answer,
             Err(failed) if failed.is_throttled() => {
-                self.on_withheld(&fetched.keys, failed).await;
+                // This batch is larger than the quota allows, so its partition steps back.
+                let muted_for = failed.muted_for;
+                self.on_trouble(fetched.keys[0], failed.into());
+                self.copy().sleep(muted_for).await;
                 return pending;
             }
             Err(failed) => {
@@ -322,24 +332,49 @@ impl<'a> Copier<'a> {
         Ok(chunk)
     }
 
-    /// A quota has let nothing pass for a long time. The first batch of a response comes whole, and
-    /// may be larger than the quota ever allows. So its partition steps back for the others.
-    async fn on_withheld(&mut self, keys: &[TopicIdPartition], failed: Failed) {
-        self.copy().sleep(failed.muted_for).await;
+    /// A quota has let nothing of `keys` pass for a long time. The first batch of a response comes
+    /// whole, and may be larger than the quota ever allows. Only a fetch of that batch alone shows
+    /// this, because a partition that is behind now may have got its batch during the pause.
+    async fn fetch_one_batch(&self, keys: Vec<TopicIdPartition>, muted_for: Duration) -> Fetched {
+        self.copy().sleep(muted_for).await;
 
+        let sent_at = self.copy().now();
+        let failure = |keys, failed| Fetched { sent_at, keys, answer: Err(failed) };
+        let (key, wanted) = match self.first_behind(&keys).await {
+            Ok(Some(behind)) => behind,
+            Ok(None) => return failure(keys, Step::ReadSource.throttled(Duration::ZERO)),
+            Err(lost) => return failure(keys, lost),
+        };
+
+        let fetch = Fetch {
+            step: Step::ReadSource,
+            isolation: Isolation::ReadUncommitted,
+            wait: FETCH_WAIT,
+            bytes_min: 1,
+            bytes_max: 1,
+        };
+        let answer = fetch.send_within(Duration::ZERO, &self.source, self.node, &[wanted]).await;
+        Fetched { sent_at, keys: vec![key], answer }
+    }
+
+    /// The first of `keys` for which the source has another batch, and how to ask for that.
+    async fn first_behind(
+        &self,
+        keys: &[TopicIdPartition],
+    ) -> Result<Option<(TopicIdPartition, Wanted<'_>)>, Failed> {
         let places = Vec::from_iter(keys.iter().map(|key| &self.cursors[key].link.source));
         let all = Isolation::ReadUncommitted;
         let ends = requests::offsets(&self.source, Step::ReadSource, &places, LATEST, all).await;
-        if let Some(Err(lost)) = ends.iter().find(|end| end.is_err()) {
-            return self.on_connection_lost(lost);
-        }
+        let ends = ends.into_iter().collect::<Result<Vec<i64>, Failed>>()?;
 
-        let is_behind = |key, end: &Result<i64, Failed>| match (self.cursors[key].state, end) {
-            (State::At(position), Ok(end)) => position.fetch_offset < *end,
-            _ => false,
-        };
-        let behind = keys.iter().zip(&ends).find(|(key, end)| is_behind(*key, end));
-        self.on_trouble(behind.map_or(keys[0], |(key, _)| *key), failed.into());
+        Ok(keys.iter().zip(ends).find_map(|(key, end)| {
+            let cursor = &self.cursors[key];
+            let State::At(Position { fetch_offset: offset, .. }) = cursor.state else {
+                return None;
+            };
+            let wanted = Wanted { place: &cursor.link.source, offset, bytes_max: 1 };
+            (offset < end).then_some((*key, wanted))
+        }))
     }
 
     fn on_connection_lost(&mut self, failed: &Failed) {

@@ -195,12 +195,23 @@ impl Fetch {
     /// repeated on the same connection. It asks for less each time, because Kafka admits only a
     /// whole response, and a smaller one may fit into what the quota has left.
     pub(super) async fn send(
-        mut self,
+        self,
         admin: &Admin,
         node: i32,
         wanted: &[Wanted<'_>],
     ) -> Result<Answer, Failed> {
-        let deadline = admin.now().after(QUOTA_PATIENCE);
+        self.send_within(QUOTA_PATIENCE, admin, node, wanted).await
+    }
+
+    /// As `send`, but the fetch is repeated only within `patience`.
+    pub(super) async fn send_within(
+        mut self,
+        patience: Duration,
+        admin: &Admin,
+        node: i32,
+        wanted: &[Wanted<'_>],
+    ) -> Result<Answer, Failed> {
+        let deadline = admin.now().after(patience);
         let mut is_repeated = false;
         loop {
             let response = admin.call(Some(node), &self.request(wanted)).await;
