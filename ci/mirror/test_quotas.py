@@ -58,7 +58,7 @@ def test_a_batch_that_the_quota_never_admits_is_named_and_other_topics_go_on(kaf
     assert f"{large}-0" in line and "consumer_byte_rate" in line and small not in line
 
 
-def test_a_batch_that_comes_during_the_pause_for_a_large_one_is_not_blamed(kafka, copy, new_mirror):
+def test_long_pauses_for_a_large_batch_neither_blame_nor_starve_another_partition(kafka, copy, new_mirror):
     mirror = limited(new_mirror, kafka, copy, f"consumer_byte_rate={25 * KB}")
     topic = topics.create(kafka, topics.unique("pair"), 2)
     topics.write(kafka, topic, [os.urandom(900 * KB)], partition=1)
@@ -69,4 +69,7 @@ def test_a_batch_that_comes_during_the_pause_for_a_large_one_is_not_blamed(kafka
     topics.write(kafka, topic, range(10), partition=0)
 
     mirror.wait_until("a copy of the small batch", lambda: topics.offsets(copy, topic) == [10, 0])
-    assert f"{topic}-0: reading the source: {NO_BATCH_PASSES}" not in mirror.printed()
+    assert f"{topic}-1: reading the source" in mirror.wait_for_line(NO_BATCH_PASSES)
+
+    topics.write(kafka, topic, range(10), partition=0)
+    mirror.wait_until("a copy of the next small batch", lambda: topics.offsets(copy, topic) == [20, 0])

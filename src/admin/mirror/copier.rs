@@ -226,10 +226,9 @@ impl<'a> Copier<'a> {
         let answer = match fetched.answer {
             Ok(answer) => answer,
             Err(failed) if failed.is_throttled() => {
-                // This batch is larger than the quota allows, so its partition steps back.
-                let muted_for = failed.muted_for;
+                // The partition steps back only after the pause, or the others would get no turn.
+                self.copy().sleep(failed.muted_for).await;
                 self.on_trouble(fetched.keys[0], failed.into());
-                self.copy().sleep(muted_for).await;
                 return pending;
             }
             Err(failed) => {
@@ -340,9 +339,14 @@ impl<'a> Copier<'a> {
 
         let sent_at = self.copy().now();
         let failure = |keys, failed| Fetched { sent_at, keys, answer: Err(failed) };
+        let throttled = Step::ReadSource.throttled(Duration::ZERO);
         let (key, wanted) = match self.first_behind(&keys).await {
+            // Another refusal of the same batch would cost all partitions another pause.
+            Ok(Some((key, _))) if self.mirror.is_held_by_quota(key) => {
+                return failure(vec![key], throttled);
+            }
             Ok(Some(behind)) => behind,
-            Ok(None) => return failure(keys, Step::ReadSource.throttled(Duration::ZERO)),
+            Ok(None) => return failure(keys, throttled),
             Err(lost) => return failure(keys, lost),
         };
 

@@ -309,6 +309,13 @@ impl Mirror {
         self.state().partitions.get(&key).is_some_and(Tracked::has_diverged)
     }
 
+    /// Whether a quota has refused the partition's next batch before.
+    pub(super) fn is_held_by_quota(&self, key: TopicIdPartition) -> bool {
+        let state = self.state();
+        let last = state.partitions.get(&key).and_then(|known| known.trouble.as_ref());
+        matches!(last, Some(Lasting { trouble: Trouble::Failed(failed), .. }) if failed.is_throttled())
+    }
+
     pub(super) fn may_lack_tombstones(&self, link: &Link) -> bool {
         let now_ms = self.clusters.copy.wall_ms();
         self.state().tombstone_deadlines.has_passed(&link.copy.topic, now_ms)
