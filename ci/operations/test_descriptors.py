@@ -1,6 +1,7 @@
 """Busy partitions and connections share the descriptors of a node."""
 
 import contextlib
+import re
 import time
 from collections import Counter
 from pathlib import Path
@@ -84,3 +85,28 @@ def test_without_syncfs_a_lack_of_descriptors_only_slows_the_writes(tmp_path):
 
         log = node.log.read_text()
         assert WARNING in log and "ERROR" not in log
+
+
+def test_deleted_segments_keep_no_descriptor_until_the_next_checkpoint(tmp_path):
+    with contextlib.ExitStack() as cleanup:
+        options = {"log.flush.offset.checkpoint.interval.ms": 3_600_000, "log.retention.check.interval.ms": 100}
+        node = brokers.make("ottla", tmp_path, options)
+        cleanup.callback(node.discard)
+        node.start()
+
+        short_life = {"segment.ms": "1", "retention.ms": "1", "file.delete.delay.ms": "0"}
+        configs = [{"name": name, "value": value} for name, value in short_life.items()]
+        topic = {"name": "busy", "num_partitions": 1, "replication_factor": 1, "configs": configs}
+        ask(node, "CreateTopics", 4, {"topics": [topic], "timeout_ms": 30_000})
+        producer = cleanup.enter_context(contextlib.closing(wire.Connection(node.address)))
+
+        for end in range(1, 11):
+            wait_until(lambda: written_partitions(producer, [0]))
+            wait_until(lambda end=end: [int(log.stem) for log in node.data.glob("busy-0/*.log")] == [end])
+
+        def removed_and_open():
+            paths = [str(link.resolve()) for link in Path(f"/proc/{node.process.pid}/fd").iterdir()]
+            return [path for path in paths if re.search(r"busy-0/.*(index|snapshot).* \(deleted\)", path)]
+
+        wait_until(lambda: not list(node.data.glob("busy-0/*.deleted")))
+        wait_until(lambda: not removed_and_open(), seconds=20)

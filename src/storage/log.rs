@@ -662,6 +662,7 @@ impl<E: Env> Log<E> {
     pub fn on_segments_deleted(&mut self, deletion: &SegmentDeletion<E>) {
         self.segments.delete_before(deletion.next());
         self.pending_checkpoint.on_snapshots_deleted(deletion.bases());
+        self.pending_checkpoint.on_segments_deleted(deletion.next());
         self.raise_start(deletion.next());
         assert!(self.first_base() <= self.start(), "a deletion leaves the segment of the start");
     }

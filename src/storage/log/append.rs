@@ -322,7 +322,7 @@ impl<E: Env> Log<E> {
             self.pending_checkpoint.on_snapshot(base, snapshot);
         }
         self.pending_flush.on_segment_closed(closed.log_if_open());
-        self.pending_checkpoint.on_segment_closed(closed.index_files());
+        self.pending_checkpoint.on_segment_closed(closed.base(), closed.index_files());
         Ok(())
     }
 }

@@ -39,7 +39,7 @@ const NO_SEGMENT: Offset = Offset(-1);
 pub struct PendingCheckpoint<F> {
     /// Index files and snapshots that are no longer written to.
     #[serde(serialize_with = "no_files", skip_deserializing)]
-    files: Vec<F>,
+    files: Vec<PendingFile<F>>,
     /// The segment whose transaction index is among `files`.
     txn_index_of: Offset,
     /// The segment whose two indexes have durable names, or get them by the next checkpoint.
@@ -60,6 +60,27 @@ pub struct PendingCheckpoint<F> {
     is_new_log: bool,
 }
 
+/// A file that a checkpoint has to sync.
+struct PendingFile<F> {
+    file: F,
+    /// The offset in its name. `None` for the few files of a recovery, a repair or a truncation.
+    offset: Option<Offset>,
+}
+
+impl<F> PendingFile<F> {
+    fn at(offset: Offset, file: F) -> PendingFile<F> {
+        PendingFile { file, offset: Some(offset) }
+    }
+
+    fn anywhere(file: F) -> PendingFile<F> {
+        PendingFile { file, offset: None }
+    }
+
+    fn file(&self) -> &F {
+        &self.file
+    }
+}
+
 impl<F: Clone> PendingCheckpoint<F> {
     pub fn created() -> PendingCheckpoint<F> {
         PendingCheckpoint { is_new_log: true, ..PendingCheckpoint::recovered(vec![], vec![], 0) }
@@ -72,7 +93,7 @@ impl<F: Clone> PendingCheckpoint<F> {
         replayed_bytes: u64,
     ) -> PendingCheckpoint<F> {
         PendingCheckpoint {
-            files,
+            files: files.into_iter().map(PendingFile::anywhere).collect(),
             txn_index_of: NO_SEGMENT,
             named_indexes: NO_SEGMENT,
             has_new_indexes: false,
@@ -150,7 +171,7 @@ impl<F: Clone> PendingCheckpoint<F> {
     }
 
     pub(super) fn on_txn_index_rewritten(&mut self, file: F) {
-        self.files.push(file);
+        self.files.push(PendingFile::anywhere(file));
         self.on_checksums_changed();
     }
 
@@ -158,16 +179,16 @@ impl<F: Clone> PendingCheckpoint<F> {
         self.has_empty_epoch = true;
     }
 
-    pub fn on_segment_closed<'a>(&mut self, index_files: impl Iterator<Item = &'a F>)
+    pub fn on_segment_closed<'a>(&mut self, base: Offset, index_files: impl Iterator<Item = &'a F>)
     where
         F: 'a,
     {
-        self.files.extend(index_files.cloned());
+        self.files.extend(index_files.map(|file| PendingFile::at(base, file.clone())));
     }
 
     /// A snapshot of the producers was written at `offset`, the end of the log.
     pub fn on_snapshot(&mut self, offset: Offset, file: F) {
-        self.files.push(file);
+        self.files.push(PendingFile::at(offset, file));
         self.bytes_since_snapshot = 0;
         if self.snapshots.last() != Some(&offset) {
             self.snapshots.push(offset);
@@ -186,7 +207,7 @@ impl<F: Clone> PendingCheckpoint<F> {
         self.on_checksums_changed();
         if self.txn_index_of != base {
             self.txn_index_of = base;
-            self.files.push(file);
+            self.files.push(PendingFile::at(base, file));
         }
     }
 
@@ -194,10 +215,18 @@ impl<F: Clone> PendingCheckpoint<F> {
         self.snapshots.retain(|offset| !deleted.contains(offset));
     }
 
+    /// The segments before `first_base` are gone for good, so their files need no sync. A removed
+    /// file cannot give up its descriptor, and the checkpoint that would close it needs some itself.
+    pub(super) fn on_segments_deleted(&mut self, first_base: Offset) {
+        let is_gone =
+            |offset| offset < first_base && self.snapshots.binary_search(&offset).is_err();
+        self.files.retain(|pending| !pending.offset.is_some_and(is_gone));
+    }
+
     /// The log was truncated, so a checkpoint in progress is invalid. `files` became shorter, and must be
     /// synced.
     pub fn on_truncated(&mut self, files: Vec<F>, snapshots: Vec<Offset>, replayed_bytes: u64) {
-        self.files.extend(files);
+        self.files.extend(files.into_iter().map(PendingFile::anywhere));
         // A segment at the same base may come again, with another file.
         self.txn_index_of = NO_SEGMENT;
         self.named_indexes = NO_SEGMENT;
@@ -276,7 +305,7 @@ impl<F: Clone> PendingCheckpoint<F> {
 /// The changes that a checkpoint has taken over from `PendingCheckpoint`.
 pub struct Changes<F> {
     checksums: Option<LogChecksums>,
-    files: Vec<F>,
+    files: Vec<PendingFile<F>>,
     has_new_indexes: bool,
     epochs_changed: bool,
     /// Bytes since the previous checkpoint.
@@ -358,15 +387,19 @@ impl<E: Env> LogCheckpoint<E> {
         Ok(())
     }
 
+    fn files_to_sync(&self) -> impl Iterator<Item = &FileOf<E>> {
+        self.changes.files.iter().map(PendingFile::file).chain(&self.files)
+    }
+
     async fn write_back(&self) -> Result<(), Infallible> {
-        for file in self.changes.files.iter().chain(&self.files) {
+        for file in self.files_to_sync() {
             file.write_back().await;
         }
         Ok(())
     }
 
     async fn sync_files(&self) -> io::Result<()> {
-        for file in self.changes.files.iter().chain(&self.files) {
+        for file in self.files_to_sync() {
             file.sync().await?;
         }
         Ok(())
