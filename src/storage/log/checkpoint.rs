@@ -218,9 +218,9 @@ impl<F: Clone> PendingCheckpoint<F> {
     /// The segments before `first_base` are gone for good, so their files need no sync. A removed
     /// file cannot give up its descriptor, and the checkpoint that would close it needs some itself.
     pub(super) fn on_segments_deleted(&mut self, first_base: Offset) {
-        let is_gone =
+        let is_removed =
             |offset| offset < first_base && self.snapshots.binary_search(&offset).is_err();
-        self.files.retain(|pending| !pending.offset.is_some_and(is_gone));
+        self.files.retain(|pending| !pending.offset.is_some_and(is_removed));
     }
 
     /// The log was truncated, so a checkpoint in progress is invalid. `files` became shorter, and must be
@@ -533,11 +533,32 @@ mod tests {
         PendingCheckpoint::recovered(vec![], snapshots.iter().copied().map(Offset).collect(), 0)
     }
 
+    fn synced_files(mut pending: PendingCheckpoint<&'static str>) -> Vec<&'static str> {
+        let changes = pending.begin(LogChecksums::default);
+        changes.files.into_iter().map(|pending| pending.file).collect()
+    }
+
     #[test]
     fn the_snapshot_of_a_roll_is_synced_by_the_next_checkpoint() {
         let mut pending = pending(&[]);
         pending.on_snapshot(Offset(5), "snapshot");
-        assert_eq!(pending.begin(LogChecksums::default).files, ["snapshot"]);
+        assert_eq!(synced_files(pending), ["snapshot"]);
+    }
+
+    #[test]
+    fn the_files_of_deleted_segments_are_not_kept_for_the_next_checkpoint() {
+        let mut pending = PendingCheckpoint::recovered(vec!["recovered"], vec![], 0);
+        pending.on_segment_closed(Offset(0), ["0.index"].iter());
+        pending.on_snapshot(Offset(3), "3.snapshot");
+        pending.on_aborted_txn(Offset(3), "3.txnindex");
+        pending.on_snapshot(Offset(4), "4.snapshot");
+        pending.on_snapshot(Offset(5), "5.snapshot");
+        pending.on_segment_closed(Offset(5), ["5.index"].iter());
+
+        // The snapshot at 4 belongs to no segment, so it stays on the disk.
+        pending.on_snapshots_deleted(&[Offset(0), Offset(3)]);
+        pending.on_segments_deleted(Offset(5));
+        assert_eq!(synced_files(pending), ["recovered", "4.snapshot", "5.snapshot", "5.index"]);
     }
 
     #[test]
