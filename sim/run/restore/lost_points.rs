@@ -1,6 +1,7 @@
 //! The store loses the point that a restore would take. The restore must not silently go on with an older one.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ottla::remote::format::point_key;
@@ -48,9 +49,32 @@ pub(super) async fn check(cluster: &SecondCluster, prng: &mut Prng) -> Result<bo
         return Ok(true);
     }
 
+    // A thinning records its points a sweep before it deletes them. The loss has only done that early.
+    let thinned = thinned_around(cluster, meant).await?;
+    if thinned.contains(&meant.number) && thinned.contains(&(taken.number + 1)) {
+        return Ok(true);
+    }
+
     Err(inconsistent(format!(
         "{selector:?} means {meant:?}, and after its loss a restore takes {taken:?}"
     )))
+}
+
+/// The numbers that the next point after `lost` records as thinned out. Empty unless the plan thins.
+async fn thinned_around(cluster: &SecondCluster, lost: PointId) -> Result<Range<u64>, Violation> {
+    let plan = cluster.plan.clone();
+    if !plan.options.contains_key("backup.thin.after.ms") {
+        return Ok(Range::default());
+    }
+
+    let reading = cluster.ask("the point after a lost one", async move |client| {
+        let Ok(points) = Points::open(source(client.env(), &plan)?).await else { return Ok(None) };
+
+        let mut later = lost.number + 1..points.catalog.end;
+        let next = points.bucket.readable_point(&mut later).await.ok().flatten();
+        Ok(next.and_then(|next| Some(next.thinned_from?..next.id.number)))
+    });
+    Ok(reading.await?.unwrap_or_default())
 }
 
 /// `None` if the command fails, or warns.
