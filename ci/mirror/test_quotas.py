@@ -73,3 +73,13 @@ def test_long_pauses_for_a_large_batch_neither_blame_nor_starve_another_partitio
 
     topics.write(kafka, topic, range(10), partition=0)
     mirror.wait_until("a copy of the next small batch", lambda: topics.offsets(copy, topic) == [20, 0])
+
+
+def test_two_large_batches_do_not_take_turns_at_starving_another_partition(kafka, copy, new_mirror):
+    mirror = limited(new_mirror, kafka, copy, f"consumer_byte_rate={50 * KB}")
+    topic = topics.create(kafka, topics.unique("two"), 3)
+    for partition in (0, 1):
+        topics.write(kafka, topic, [os.urandom(300 * KB)], partition)
+    topics.write(kafka, topic, range(10), partition=2)
+
+    mirror.start(topic).wait_until("a copy of the small batch", lambda: topics.offsets(copy, topic) == [0, 0, 10])

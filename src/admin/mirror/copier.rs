@@ -53,7 +53,7 @@ pub(super) struct Copier<'a> {
 struct Cursor {
     link: Link,
     state: State,
-    /// The fetch that last brought records. The partitions that have waited longest come first.
+    /// The fetch that last brought records, or was refused them. The partitions that have waited longest come first.
     served_by: u64,
 }
 
@@ -226,9 +226,7 @@ impl<'a> Copier<'a> {
         let answer = match fetched.answer {
             Ok(answer) => answer,
             Err(failed) if failed.is_throttled() => {
-                // The partition steps back only after the pause, or the others would get no turn.
-                self.copy().sleep(failed.muted_for).await;
-                self.on_trouble(fetched.keys[0], failed.into());
+                self.on_refused(fetched.keys[0], failed).await;
                 return pending;
             }
             Err(failed) => {
@@ -379,6 +377,25 @@ impl<'a> Copier<'a> {
             let wanted = Wanted { place: &cursor.link.source, offset, bytes_max: 1 };
             (offset < end).then_some((*key, wanted))
         }))
+    }
+
+    /// A quota has refused a batch of this partition.
+    ///
+    /// Each refusal costs all partitions a long wait. So after its pause, every partition that was
+    /// refused steps back, or two of them would leave the others no turn. This one is then tried last.
+    async fn on_refused(&mut self, key: TopicIdPartition, failed: Failed) {
+        self.copy().sleep(failed.muted_for).await;
+        self.mirror.on_trouble(key, failed.into());
+
+        let retry_at = self.copy().now().after(QUOTA_PATIENCE);
+        for (other, cursor) in &mut self.cursors {
+            if *other == key {
+                cursor.served_by = self.fetch_count;
+            }
+            if *other == key || self.mirror.is_held_by_quota(*other) {
+                cursor.state = State::Unknown { retry_at };
+            }
+        }
     }
 
     fn on_connection_lost(&mut self, failed: &Failed) {
