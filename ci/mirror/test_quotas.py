@@ -83,3 +83,20 @@ def test_two_large_batches_do_not_take_turns_at_starving_another_partition(kafka
     topics.write(kafka, topic, range(10), partition=2)
 
     mirror.start(topic).wait_until("a copy of the small batch", lambda: topics.offsets(copy, topic) == [0, 0, 10])
+
+
+def test_a_last_batch_that_is_too_large_to_compare_stops_only_its_partition(kafka, copy, new_mirror):
+    client = topics.unique("limited")
+    mirror = new_mirror(kafka.address, copy.address, {"client.id": client})
+    topic = topics.create(kafka, topics.unique("last"), 2)
+    topics.write(kafka, topic, [os.urandom(300 * KB)], partition=0)
+    topics.write(kafka, topic, [0], partition=1)
+    topics.wait_until_copied(mirror.start(topic), kafka, copy, topic)
+    mirror.stop()
+
+    ottla(kafka, "quota", "set", "--client-id", client, f"consumer_byte_rate={50 * KB}")
+    topics.write(kafka, topic, [1], partition=1)
+    mirror.start(topic).wait_until("a copy of the small batch", lambda: topics.offsets(copy, topic) == [1, 2])
+
+    line = mirror.wait_for_line(NO_BATCH_PASSES)
+    assert f"{topic}-0" in line and f"{topic}-1" not in line

@@ -161,6 +161,9 @@ impl<'a> Copier<'a> {
                     self.on_trouble(link.key(), failed.clone().into());
                     lost = Some(failed);
                 }
+                Err(Trouble::Failed(failed)) if failed.is_throttled() => {
+                    self.on_refused(link.key(), failed).await;
+                }
                 Err(trouble) => self.on_trouble(link.key(), trouble),
             }
         }
@@ -408,7 +411,6 @@ impl<'a> Copier<'a> {
 
     fn on_trouble(&mut self, key: TopicIdPartition, trouble: Trouble) {
         let pause = match &trouble {
-            Trouble::Failed(failed) if failed.is_throttled() => QUOTA_PATIENCE,
             Trouble::Failed(failed) if failed.is_transient() || failed.has_moved() => RETRY_SOON,
             Trouble::Failed(_) | Trouble::Stopped(_) => RETRY_LATER,
         };

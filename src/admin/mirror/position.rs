@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use super::batches::{self, Position};
 use super::layout::Link;
-use super::requests::{self, Fetch, PARTITION_BYTES_MAX, Wanted};
+use super::requests::{self, Fetch, PARTITION_BYTES_MAX, Results, Wanted};
 use super::trouble::{Failed, Step, Stop, Trouble};
 use crate::client::fetch::{EARLIEST, LATEST};
 use crate::client::offsets::Isolation;
 use crate::protocol::error::ErrorCode;
+use crate::protocol::messages::fetch_response::PartitionData;
 use crate::protocol::mirror::is_filler;
 use crate::protocol::records::batch::Batch;
 use crate::{Admin, Error};
@@ -183,6 +184,7 @@ impl BatchReader<'_> {
                 self.is_throttled |= answer.is_throttled;
                 (answer.results, true)
             }
+            Err(failed) if failed.is_throttled() => (self.on_refused(failed, wanted.len()), false),
             Err(failed) => (vec![Err(failed); wanted.len()], false),
         };
 
@@ -213,6 +215,15 @@ impl BatchReader<'_> {
             self.waiting.remove(at);
         }
         Some(read)
+    }
+
+    /// The results of a fetch of `count` partitions that a quota has refused. Each of them has a
+    /// batch, and only the first batch of a response may be larger than the quota allows.
+    fn on_refused(&self, refusal: Failed, count: usize) -> Results<PartitionData> {
+        let why = "a quota has refused the batch of another partition in the same fetch".to_owned();
+        let mut results = vec![Err(self.step.failed(Error::Unavailable(why))); count];
+        results[0] = Err(refusal);
+        results
     }
 
     fn on_bad_batch(&self, stop: Stop, wanted: &Wanted<'_>) -> Trouble {
