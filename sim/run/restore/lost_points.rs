@@ -13,6 +13,7 @@ use crate::broker::source;
 use crate::check::objects::format::Catalog;
 use crate::check::objects::{Key, StoreReader};
 use crate::invariants::Violation;
+use crate::plan::Plan;
 use crate::plan::store::STORE_URL;
 use crate::prng::Prng;
 
@@ -49,10 +50,12 @@ pub(super) async fn check(cluster: &SecondCluster, prng: &mut Prng) -> Result<bo
         return Ok(true);
     }
 
-    // A thinning records its points a sweep before it deletes them. The loss has only done that early.
-    let thinned = thinned_around(cluster, meant).await?;
-    if thinned.contains(&meant.number) && thinned.contains(&(taken.number + 1)) {
-        return Ok(true);
+    // A thinning records its points before it deletes them. The loss has only done that early.
+    if may_stand_in(&cluster.plan, taken, meant) {
+        let thinned = thinned_around(cluster, meant).await?;
+        if thinned.contains(&meant.number) && thinned.contains(&(taken.number + 1)) {
+            return Ok(true);
+        }
     }
 
     Err(inconsistent(format!(
@@ -60,13 +63,16 @@ pub(super) async fn check(cluster: &SecondCluster, prng: &mut Prng) -> Result<bo
     )))
 }
 
-/// The numbers that the next point after `lost` records as thinned out. Empty unless the plan thins.
+/// Whether the options allow a thinning to keep `earlier` in place of `later`.
+fn may_stand_in(plan: &Plan, earlier: PointId, later: PointId) -> bool {
+    let option = |name: &str| plan.options.get(name)?.parse::<i64>().ok().filter(|ms| *ms > 0);
+    let interval_ms = option("backup.thin.after.ms").and(option("backup.thin.interval.ms"));
+    interval_ms.is_some_and(|ms| earlier.time_ms / ms == later.time_ms / ms)
+}
+
+/// The numbers that the next point after `lost` records as thinned out.
 async fn thinned_around(cluster: &SecondCluster, lost: PointId) -> Result<Range<u64>, Violation> {
     let plan = cluster.plan.clone();
-    if !plan.options.contains_key("backup.thin.after.ms") {
-        return Ok(Range::default());
-    }
-
     let reading = cluster.ask("the point after a lost one", async move |client| {
         let Ok(points) = Points::open(source(client.env(), &plan)?).await else { return Ok(None) };
 
