@@ -267,14 +267,13 @@ impl Server {
     /// Accepts no more connections, reads no more requests, writes the responses that are due, and returns
     /// when every connection is closed or `drain_max` is over.
     pub async fn stop(&self) {
-        self.stop_sooner(Duration::ZERO).await;
+        self.stop_within(self.shared.limits.drain_max).await;
     }
 
-    /// As `stop`, when other steps of the shutdown have `spent` a part of `drain_max`.
-    pub(super) async fn stop_sooner(&self, spent: Duration) {
+    /// As `stop`, for a shutdown that has less time for its clients.
+    pub(super) async fn stop_within(&self, drain_max: Duration) {
         self.shared.shutdown.set();
         let drained = self.shared.connections.all_closed();
-        let drain_max = self.shared.limits.drain_max.saturating_sub(spent);
         if self.shared.env.clock().timeout(drain_max, drained).await.is_err() {
             let seconds = drain_max.as_secs_f64();
             warn!(seconds, "connections are still open; shutting down without waiting for them");

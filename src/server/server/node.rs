@@ -61,6 +61,9 @@ const CONTROLLER_PORT: u16 = 9093;
 /// The longest time that a shutdown waits for clients to read their responses. The rest of the grace period
 /// is for the disk.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
+/// The same for a node of a cluster that has failed. It could not hand its partitions over, so they get
+/// new leaders only when it ends. A request that waits for followers would never be answered anyway.
+const DRAIN_AFTER_FAILURE_MAX: Duration = Duration::from_millis(500);
 
 /// The longest time that a controlled shutdown waits for the controller. The last nodes of a cluster that
 /// stops as a whole have none.
@@ -272,7 +275,13 @@ impl Node {
 
         // What many partitions have added is taken from the clients' time, and never from the disk's.
         let leaving = broker.env().clock().now().since(began);
-        server.stop_sooner(leaving.saturating_sub(2 * leave_max(shutdown_grace, 0))).await;
+        let spent = leaving.saturating_sub(2 * leave_max(shutdown_grace, 0));
+        let mut for_clients = drain_max(shutdown_grace).saturating_sub(spent);
+        if !announce && !is_alone {
+            for_clients = for_clients.min(DRAIN_AFTER_FAILURE_MAX);
+        }
+        server.stop_within(for_clients).await;
+
         if leaves && is_alone {
             leave(&broker, shutdown_grace, 0).await;
         }

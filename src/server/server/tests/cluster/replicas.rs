@@ -1,5 +1,8 @@
 //! Tests of what happens to the replicas of a cluster when brokers or their disks misbehave.
 
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use ottla_testkit::memory::Call;
 
 use super::*;
@@ -466,4 +469,42 @@ fn an_idle_leader_whose_appends_keep_failing_is_replaced_whether_or_not_its_sync
             assert_eq!(cluster.read(&topic, 6).await, writer.written);
         });
     }
+}
+
+#[test]
+fn a_leader_whose_metadata_disk_fails_does_not_wait_for_a_write_that_no_follower_can_confirm() {
+    run(async {
+        let options = vec![("metadata.log.dir", "/disk/metadata"), ("log.dir.impaired.ms", "0")];
+        let mut cluster = Cluster::start_with(options).await;
+        let topic = cluster.create_on("t", &[1, 2]).await;
+        Appender::new(&cluster).await.write(&topic, 1).await;
+        let [leader, follower] = [0, 1].map(|at| cluster.nodes[at].as_ref().unwrap().disk.clone());
+
+        let mut client = cluster.client();
+        client.topic("t").await.unwrap();
+        follower.set_space(Some(0));
+        let mut waiting = ProduceRequest { timeout_ms: 30_000, ..produce(1000, -1) };
+        waiting.topic_data[0].topic_id = topic.id;
+        let mut response = pin!(client.call_within(Some(NodeId(1)), &waiting, PATIENCE));
+        let early = timeout(Duration::from_millis(100), &mut response).await;
+        assert!(early.is_err(), "it must wait for the follower: {early:?}");
+
+        // Only the metadata log has something to sync, with its next idle record.
+        let has_failed = Arc::new(AtomicBool::new(false));
+        let failure = has_failed.clone();
+        leader.set_hook(move |_, call| match call == Call::Sync {
+            true if !failure.swap(true, Ordering::Relaxed) => {
+                Err(std::io::Error::other("it fails"))
+            }
+            _ => Ok(()),
+        });
+        wait_until("a sync fails", || has_failed.load(Ordering::Relaxed)).await;
+        let failed_at = now();
+        follower.set_space(None);
+
+        let (error, _) = cluster.wait_for_refusal(1).await;
+        assert!(error.contains("/disk/metadata"), "{error}");
+        assert_eq!(cluster.leader(&topic).await, 2);
+        assert!(now().since(failed_at) < Duration::from_secs(4), "{:?}", now().since(failed_at));
+    });
 }
