@@ -49,9 +49,9 @@ impl Flusher {
     }
 
     /// A log that cannot be appended to has nothing left to sync, so no failed sync would ever
-    /// hand its partition to another broker.
+    /// hand its partition to another broker, or end a node that cannot follow the metadata.
     #[cold]
-    pub(super) fn on_append_error(&self, log: &mut Log<DynEnv>, error: &io::Error) {
+    pub fn on_append_error(&self, log: &mut Log<DynEnv>, error: &io::Error) {
         if is_out_of_resources(error) {
             return self.warn_disk_full(error);
         }

@@ -118,6 +118,7 @@ impl Shared {
                     return replica.raft.on_no_room_for_fetched(now);
                 }
             }
+            AppendError::Io(error) => self.flusher.on_append_error(&mut replica.log, error),
             _ if replica.fetch_warning.on_failure(now).is_some() => {
                 warn!(%error, "cannot append fetched records of the metadata log");
             }

@@ -508,3 +508,24 @@ fn a_leader_whose_metadata_disk_fails_does_not_wait_for_a_write_that_no_follower
         assert!(now().since(failed_at) < Duration::from_secs(4), "{:?}", now().since(failed_at));
     });
 }
+
+#[test]
+fn a_node_that_cannot_append_to_its_metadata_log_ends_whether_or_not_it_leads_the_quorum() {
+    for id in 1..=3 {
+        run(async {
+            let mut cluster = Cluster::start().await;
+            let disk = &cluster.nodes[id - 1].as_ref().unwrap().disk;
+
+            // Without a topic, only the idle records of the metadata log are written.
+            disk.set_hook(|_, call| match call {
+                Call::Write => Err(std::io::Error::other("the disk has failed")),
+                _ => Ok(()),
+            });
+            let failed_at = now();
+
+            let (error, _) = cluster.wait_for_refusal(id).await;
+            assert!(error.contains("the disk has failed"), "{error}");
+            assert!(now().since(failed_at) < Duration::from_secs(3), "node {id}: {error}");
+        });
+    }
+}
