@@ -61,6 +61,8 @@ pub struct LogDirectory {
     has_synced_high_watermarks: bool,
     /// The start has found our checksum in each of `from_kafka::CHECKPOINTS`.
     has_own_checkpoints: bool,
+    /// Kafka has used the directory last before this start.
+    is_left_by_kafka: bool,
     written: NodeMutex<Written>,
     /// So many logs may each keep the descriptor of an unsynced file.
     pub(crate) unsynced_logs_max: usize,
@@ -138,8 +140,11 @@ impl LogDirectory {
         let is_own =
             |which: &OffsetCheckpoint| !foreign.contains(which) && !offsets[which].is_empty();
         let has_own_checkpoints = from_kafka::CHECKPOINTS.iter().all(is_own);
+        let is_left_by_kafka =
+            from_kafka::is_last_user(&directory, |which| foreign.contains(&which))?;
 
         let mut opened = LogDirectory::new(env, directory, offsets, metadata_offset);
+        opened.is_left_by_kafka = is_left_by_kafka;
         opened.has_own_checkpoints = has_own_checkpoints;
         opened.has_synced_high_watermarks = !foreign.contains(&OffsetCheckpoint::Replication);
         // Otherwise the files of an idle directory would never get their checksums.
@@ -177,6 +182,7 @@ impl LogDirectory {
             metadata_offset,
             has_synced_high_watermarks: false,
             has_own_checkpoints: false,
+            is_left_by_kafka: false,
             written,
             unsynced_logs_max: usize::MAX,
             work: Arc::default(),
@@ -190,6 +196,24 @@ impl LogDirectory {
         let written = self.written();
         let at = |which| written.offsets[&which].get(name).copied();
         written.unclaimed.get(name).map(|()| CheckpointOffsets::from_entries(at))
+    }
+
+    /// Whether a crashed Kafka has left records in the log that no checkpoint of Ottla covers.
+    pub(crate) fn has_kafka_mark(&self, name: &TopicPartition) -> bool {
+        self.written().kafka_end(name).is_some()
+    }
+
+    /// Marks a log of a crashed Kafka, until its recovery point reaches `end`.
+    pub(crate) fn mark_kafka_end(&self, name: &TopicPartition, end: Offset) {
+        self.written().set(OffsetCheckpoint::RecoveryPoint, &from_kafka::mark_of(name), Some(end));
+    }
+
+    /// Makes the marks of the logs durable, if this start has made any.
+    async fn write_kafka_marks(&self) -> Result<(), DirectoryError> {
+        if self.is_left_by_kafka {
+            self.write_checkpoint(OffsetCheckpoint::RecoveryPoint).await?;
+        }
+        Ok(())
     }
 
     /// To be called when the log was opened or deleted. From then on its owner updates the entries.
@@ -212,6 +236,7 @@ impl LogDirectory {
         if let Some(deleted) = &mut written.deleted_meanwhile {
             deleted.insert(name.clone());
         }
+        written.remove_kafka_mark(name);
         for which in OffsetCheckpoint::ALL {
             // An entry that was removed before may still be in the file, too.
             if written.set(which, name, None) || written.unwritten.contains(&which) {
@@ -226,7 +251,7 @@ impl LogDirectory {
             let written = self.written();
             let names =
                 OffsetCheckpoint::ALL.iter().flat_map(|which| written.offsets[which].keys());
-            names.filter(|name| !is_known(name)).collect()
+            names.map(|entry| from_kafka::log_of(&entry)).filter(|name| !is_known(name)).collect()
         };
         names.iter().for_each(|name| self.remove_entries(name));
         !self.written().removed.is_empty()
@@ -249,6 +274,9 @@ impl LogDirectory {
             written.set(OffsetCheckpoint::LogStart, &name, offsets.log_start);
             written.set(OffsetCheckpoint::Replication, &name, Some(offsets.high_watermark));
             written.set(OffsetCheckpoint::Cleaner, &name, offsets.cleaned_end);
+            if written.kafka_end(&name).is_some_and(|end| end <= offsets.recovery_point) {
+                written.remove_kafka_mark(&name);
+            }
         }
     }
 
@@ -343,6 +371,14 @@ async fn read_checkpoint(
 }
 
 impl Written {
+    fn kafka_end(&self, name: &TopicPartition) -> Option<Offset> {
+        self.offsets[&OffsetCheckpoint::RecoveryPoint].get(&from_kafka::mark_of(name)).copied()
+    }
+
+    fn remove_kafka_mark(&mut self, name: &TopicPartition) {
+        self.set(OffsetCheckpoint::RecoveryPoint, &from_kafka::mark_of(name), None);
+    }
+
     /// Changes an entry. Returns whether it was different.
     fn set(&mut self, which: OffsetCheckpoint, name: &TopicPartition, to: Option<Offset>) -> bool {
         let offsets = self.offsets.get_mut(&which).expect("every checkpoint was read");

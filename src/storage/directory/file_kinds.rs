@@ -97,7 +97,7 @@ file_kinds! {
         "Whether the leader epochs and the indexes are believed."
         "The start derives it again.";
     RecoveryPoints "recovery-point-offset-checkpoint" Root Usual Never
-        "Where recovery begins, and how long each log must be."
+        "Where recovery begins, how long each log must be, and which logs a crashed Kafka has left."
         "The start takes longer, and may not notice a lost end.";
     LogStarts "log-start-offset-checkpoint" Root Usual Never
         "Where trimmed logs start."

@@ -1,14 +1,19 @@
-//! Refuses what Kafka runs with and Ottla does not. `ottla storage info` reports the same
-//! beforehand.
+//! Recognizes the logs that Kafka has written last, and refuses what Kafka runs with and Ottla does
+//! not. `ottla storage info` reports the same beforehand.
+//!
+//! The lock and the first checkpoint of a start remove the signs of Kafka from a directory. So each
+//! log of a crashed Kafka first gets a mark among the recovery points, which stays until a
+//! checkpoint covers all of Kafka's records. Kafka and earlier releases take a mark for the entry of
+//! an unknown topic, and drop it.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use super::LogDirectory;
-use super::error::DirectoryError;
-use super::files::FoundLog;
+use super::error::{DirectoryError, io_error};
+use super::files::{DirectoryFiles, FoundLog};
 use super::meta_properties::{self, Access, MetaProperties};
-use super::name::{LogState, METADATA_LOG};
+use super::name::{LogState, METADATA_LOG, TopicPartition};
 use super::offset_checkpoint::OffsetCheckpoint;
 use super::startup::has_entries;
 use crate::env::Env;
@@ -16,6 +21,7 @@ use crate::env::disk::Disk;
 use crate::env::erased::DynEnv;
 use crate::log::old_format;
 use crate::log::segment::{FileKind, parse_name};
+use crate::log::verify::UNKNOWN_END;
 use crate::metadata::image::MetadataImage;
 
 /// These files have an entry for each log. Kafka writes them without our checksum, so they show who
@@ -23,8 +29,61 @@ use crate::metadata::image::MetadataImage;
 pub const CHECKPOINTS: [OffsetCheckpoint; 2] =
     [OffsetCheckpoint::RecoveryPoint, OffsetCheckpoint::Replication];
 
+/// A mark has this before the name of its topic. No topic can begin so.
+const MARK_PREFIX: &str = "#kafka:";
+
 /// The states of KIP-866 in which ZooKeeper still counts: MIGRATION and PRE_MIGRATION.
 const UNFINISHED_STATES: [i8; 2] = [1, 2];
+
+/// Whether Kafka has used the directory last. `is_foreign` says whether a checkpoint has entries
+/// without our checksum. Kafka creates its checkpoints without any bytes, and Ottla never does.
+pub(super) fn is_last_user(
+    files: &DirectoryFiles,
+    is_foreign: impl Fn(OffsetCheckpoint) -> bool,
+) -> Result<bool, DirectoryError> {
+    if files.access() == Access::Locked {
+        return Ok(false);
+    }
+
+    for which in CHECKPOINTS {
+        let path = files.path().join(which.file_name());
+        let is_empty = match files.disk().len(&path) {
+            Ok(bytes) => bytes == 0,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => false,
+            Err(error) => return Err(io_error("look at", &path)(error)),
+        };
+        if is_empty || is_foreign(which) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// The name under which the recovery points have the mark of `log`. The offset of a mark is the end
+/// of Kafka's records, or `UNKNOWN_END` before the log is opened.
+pub(super) fn mark_of(log: &TopicPartition) -> TopicPartition {
+    TopicPartition::new(format!("{MARK_PREFIX}{}", log.topic), log.partition)
+}
+
+/// The log that a checkpoint entry belongs to, which may be a mark.
+pub(super) fn log_of(entry: &TopicPartition) -> TopicPartition {
+    let topic = entry.topic.strip_prefix(MARK_PREFIX).unwrap_or(&entry.topic);
+    TopicPartition::new(topic, entry.partition)
+}
+
+/// Marks the logs of a directory that was not closed cleanly, if Kafka has used it last.
+/// `lockout` makes the marks durable.
+pub(super) fn mark_logs(directory: &LogDirectory, logs: &[FoundLog]) {
+    if directory.is_left_by_kafka {
+        for log in logs.iter().filter(|log| is_partition(log)) {
+            directory.mark_kafka_end(&log.name, UNKNOWN_END);
+        }
+    }
+}
+
+fn is_partition(log: &FoundLog) -> bool {
+    log.state == LogState::Live && !log.path.ends_with(METADATA_LOG)
+}
 
 /// Without a metadata log, each log of a broker from ZooKeeper would look stray. `paths` are all
 /// directories of the node.
@@ -75,9 +134,7 @@ pub(super) async fn check_formats(
         return Ok(());
     }
 
-    let has_partition =
-        |log: &&FoundLog| log.state == LogState::Live && !log.path.ends_with(METADATA_LOG);
-    for log in logs.iter().filter(has_partition) {
+    for log in logs.iter().filter(|log| is_partition(log)) {
         for path in segments(env, &log.path).unwrap_or_default() {
             if old_format::is_at(env.disk(), &path, 0).await.unwrap_or(false) {
                 return Err(DirectoryError::OldFormat { path, topic: log.name.topic.to_string() });

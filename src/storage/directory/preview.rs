@@ -13,8 +13,8 @@ use super::journal::replay::journaled_logs;
 use super::meta_properties::{Access, MetaProperties};
 use super::name::{LogState, METADATA_TOPIC, TopicPartition};
 use super::offset_checkpoint::{CheckpointOffsets, OffsetCheckpoint};
-use super::read_checkpoint;
 use super::startup::Copies;
+use super::{from_kafka, read_checkpoint};
 use crate::env::Env;
 use crate::env::disk::Disk;
 use crate::env::erased::DynEnv;
@@ -84,10 +84,14 @@ pub async fn preview(
         checkpoints.extend(read_checkpoint(&files, which).await?.map(|stored| (which, stored)));
     }
 
+    let is_foreign = |which| checkpoints.get(&which).is_some_and(|stored| stored.is_foreign);
+    let is_left_by_kafka = from_kafka::is_last_user(&files, is_foreign)?;
+
     let mut grave = Vec::new();
     let mut others = Vec::new();
     for name in logs_to_open(&files, &checkpoints, node)? {
-        let mut preview = preview_log(&files, &name, &checkpoints, node).await;
+        let state = replica_state(&checkpoints, &name, is_left_by_kafka);
+        let mut preview = preview_log(&files, &name, state, node).await;
         preview.log = name.to_string();
         preview.depends_on_journal = journaled.contains(&preview.log);
 
@@ -143,10 +147,11 @@ fn is_in_any(
     Ok(false)
 }
 
+/// `state` counts only for a replica.
 async fn preview_log(
     files: &DirectoryFiles,
     name: &TopicPartition,
-    checkpoints: &Checkpoints,
+    state: KnownState,
     node: &Node<'_>,
 ) -> LogPreview {
     let env = files.env().clone();
@@ -169,7 +174,6 @@ async fn preview_log(
         Replica::MetadataUnreadable => return unknown("the node's metadata cannot be read"),
     };
 
-    let state = replica_state(checkpoints, name);
     let preview = Log::preview(env, &path, topic_id, config, state).await;
     match &preview.ending {
         // The owner of a replica makes way for the log of the current topic.
@@ -183,16 +187,27 @@ async fn preview_log(
     }
 }
 
-fn replica_state(checkpoints: &Checkpoints, name: &TopicPartition) -> KnownState {
+fn replica_state(
+    checkpoints: &Checkpoints,
+    name: &TopicPartition,
+    is_left_by_kafka: bool,
+) -> KnownState {
     let entry = |which: OffsetCheckpoint| checkpoints.get(&which)?.offsets.get(name).copied();
     let offsets = CheckpointOffsets::from_entries(entry);
 
+    let has_mark =
+        |stored: &StoredOffsets| stored.offsets.get(&from_kafka::mark_of(name)).is_some();
+    let is_from_kafka =
+        is_left_by_kafka || checkpoints.get(&OffsetCheckpoint::RecoveryPoint).is_some_and(has_mark);
+
     let high_watermarks = checkpoints.get(&OffsetCheckpoint::Replication);
-    let has_synced_high_watermarks = high_watermarks.is_none_or(|stored| !stored.is_foreign);
+    let has_synced_high_watermarks =
+        !is_from_kafka && high_watermarks.is_none_or(|stored| !stored.is_foreign);
     KnownState {
         checkpoints: offsets.state(),
         synced_end: offsets.synced_end(has_synced_high_watermarks),
         trusts_base_offsets: false,
+        is_from_kafka,
     }
 }
 

@@ -46,8 +46,17 @@ impl LocatedLog {
             // A clean shutdown has synced all, and the entry that says how much may be lost.
             UNKNOWN_END
         } else {
-            checkpointed.synced_end(self.directory.has_synced_high_watermarks)
+            // The entry of a marked log is still Kafka's, whoever has written the file.
+            let is_own = !self.directory.has_kafka_mark(name);
+            checkpointed.synced_end(self.directory.has_synced_high_watermarks && is_own)
         }
+    }
+
+    /// Whether Kafka has written the log last. After its clean stop the log needs no mark, because
+    /// the recovery point covers all records.
+    pub(crate) fn is_from_kafka(&self, name: &TopicPartition) -> bool {
+        (self.clean_shutdown && self.directory.is_left_by_kafka)
+            || self.directory.has_kafka_mark(name)
     }
 }
 
@@ -286,11 +295,14 @@ impl LogDirectories {
             }
         }
 
-        for directory in &opened.directories {
+        for (directory, logs) in opened.directories.iter().zip(&found) {
             let shutdown = match directory.flusher.offline() {
                 Some(_) => None,
                 None => directory.files.take_clean_shutdown().await?,
             };
+            if shutdown.is_none() {
+                from_kafka::mark_logs(directory, logs);
+            }
             opened.clean_shutdowns.push(shutdown);
         }
 

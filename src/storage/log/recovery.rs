@@ -80,6 +80,8 @@ pub struct KnownState {
     pub synced_end: Offset,
     /// No gap is taken for a flipped bit in a base offset.
     pub trusts_base_offsets: bool,
+    /// Kafka has written the files last, so they may have whatever a killed Kafka leaves.
+    pub is_from_kafka: bool,
 }
 
 #[doc(hidden)]

@@ -40,6 +40,10 @@ impl Partition {
         self.lock().log.start()
     }
 
+    pub(crate) fn log_end(&self) -> Offset {
+        self.lock().log.end()
+    }
+
     /// The checkpoint entries of this log. `None` if it was deleted.
     pub fn offsets_to_checkpoint(&self) -> Option<CheckpointOffsets> {
         let mut state = self.lock();

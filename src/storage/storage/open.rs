@@ -5,6 +5,7 @@
 //! | 1. The checkpoints lose the entries of an earlier log with this name | no log, or the earlier one |
 //! | 2. What remains of the earlier log is renamed as a stray | no log |
 //! | 3. `log/recovery` repairs or creates the files, and syncs them | the log, and recovers it again |
+//! | 4. A log of a crashed Kafka gets a checkpoint, and loses its mark | a log of Ottla |
 //!
 //! Only then is the replica served. A damaged one answers KAFKA_STORAGE_ERROR until it was copied again. On a full
 //! disk it waits for space.
@@ -207,7 +208,32 @@ impl Storage {
             open.extend(outcome.map(|(hosted, name)| (key, hosted, name)));
         }
         self.sync_directories(&crashed).await;
+        for directory in &self.directories {
+            let is_here = |hosted: &HostedPartition| Arc::ptr_eq(&hosted.directory, directory);
+            let marked = open
+                .iter()
+                .filter(|(_, hosted, name)| is_here(hosted) && directory.has_kafka_mark(name));
+            let logs = Vec::from_iter(marked.map(|(_, hosted, _)| hosted.partition.clone()));
+            if !logs.is_empty() {
+                Box::pin(self.take_over_from_kafka(directory, &logs)).await;
+            }
+        }
         open.into_iter().for_each(|(key, hosted, name)| self.host(key, hosted, &name));
+    }
+
+    /// Replaces Kafka's checkpoint entries before the logs change, because the rules for Kafka's
+    /// files would overlook what a power loss does to Ottla's. On a full disk the logs are served
+    /// all the same, and keep their marks until a later checkpoint.
+    async fn take_over_from_kafka(&self, directory: &LogDirectory, logs: &[Arc<Partition>]) {
+        let name = |log: &Partition| TopicPartition::new(&*log.topic, log.index);
+        for log in logs {
+            directory.mark_kafka_end(&name(log), log.log_end());
+        }
+
+        self.checkpoint(directory, logs).await;
+        let entries = |log: &Arc<Partition>| Some((name(log), log.offsets_to_checkpoint()?));
+        directory.update_offsets(|| logs.iter().filter_map(entries).collect());
+        self.rewrite_checkpoints(directory).await;
     }
 
     /// The directories with many logs that a crash left open. Without syncfs, a sync of the whole
@@ -350,6 +376,7 @@ impl Storage {
             ..checkpointed.state()
         };
         let mut synced_end = located.synced_end(name);
+        let is_from_kafka = located.is_from_kafka(name);
         let expiration_ms = i64::from(self.settings().config.producer_id_expiration_ms);
         let config = Arc::new(log_config(config, expiration_ms, self.env.random_u64()));
         let first_offset = Offset(self.env.first_value(Counter::Offset(&topic.name)));
@@ -357,7 +384,12 @@ impl Storage {
         let (RecoveredLog { log, corrupt_segments, .. }, now_ms) = loop {
             let (env, now_ms) = (self.env.clone(), self.env.clock().wall_ms());
             known.log_start = known.log_start.max(first_offset);
-            let state = KnownState { checkpoints: known, synced_end, trusts_base_offsets: false };
+            let state = KnownState {
+                checkpoints: known,
+                synced_end,
+                trusts_base_offsets: false,
+                is_from_kafka,
+            };
             match Log::recover_boxed(env, &path, topic.id, config.clone(), state, now_ms).await {
                 Err(why @ (OpenError::TopicIdMismatch { .. } | OpenError::Deleted { .. }))
                     if !retried =>

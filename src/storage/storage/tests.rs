@@ -15,6 +15,7 @@ use crate::env::clock::Clock;
 use crate::protocol::records::batch::Batch;
 use crate::types::Offset;
 
+mod from_kafka;
 mod journal;
 mod node;
 mod sweep;

@@ -88,7 +88,12 @@ pub(crate) async fn replay_and_unlock(
 
 /// A node must also start on a full disk, or with a `meta.properties` that is a mount point.
 async fn try_lock(directory: &LogDirectory) -> Result<(), DirectoryError> {
-    let error = match set_access(directory, Access::Locked).await {
+    // A locked directory no longer shows that Kafka has written its logs.
+    let locked = match directory.write_kafka_marks().await {
+        Ok(()) => set_access(directory, Access::Locked).await,
+        failed => failed,
+    };
+    let error = match locked {
         Err(DirectoryError::DiskFull { error, .. }) => error,
         Err(DirectoryError::Io { error, .. }) if error.kind() == io::ErrorKind::ResourceBusy => {
             error

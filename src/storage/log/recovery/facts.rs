@@ -15,6 +15,14 @@ pub enum LastStop {
     Crash,
 }
 
+/// The program that has written the log last. A rule that concludes a loss from the order of
+/// Ottla's writes does not hold for the files of Kafka.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Writer {
+    Ottla,
+    Kafka,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogKind {
     Partition,
@@ -36,6 +44,7 @@ pub enum Syncer {
 pub struct Known {
     pub topic_id: TopicId,
     pub stop: LastStop,
+    pub writer: Writer,
     pub syncer: Syncer,
     pub recovery_point: Offset,
     pub durable_end: Offset,
@@ -123,6 +132,7 @@ impl Known {
         Known {
             topic_id,
             stop: if clean_shutdown { LastStop::Clean } else { LastStop::Crash },
+            writer: if state.is_from_kafka { Writer::Kafka } else { Writer::Ottla },
             syncer: if synced_by_owner { Syncer::Owner } else { Syncer::Log },
             recovery_point,
             durable_end,

@@ -29,7 +29,8 @@ use crate::types::Offset;
 mod guard;
 mod script;
 
-const SUBJECTS: [&str; 7] = ["tail", "scan", "damage", "indexes", "names", "epochs", "producers"];
+const SUBJECTS: [&str; 8] =
+    ["tail", "scan", "damage", "indexes", "names", "epochs", "producers", "kafka"];
 
 /// Each call is interrupted by so many power losses, which keep different unsynced changes.
 const LOSSES_PER_CALL: u64 = 3;

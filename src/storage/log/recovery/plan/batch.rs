@@ -1,7 +1,7 @@
 //! Whether a batch can follow the one before it. No checksum covers its offset or its epoch.
 
 use crate::log::epochs::LeaderEpochs;
-use crate::log::recovery::facts::{Flaw, Known, LastStop};
+use crate::log::recovery::facts::{Flaw, Known, LastStop, Writer};
 use crate::protocol::records::batch::BatchHeader;
 use crate::types::{LeaderEpoch, Offset};
 
@@ -19,10 +19,12 @@ pub fn out_of_place(batch: &BatchHeader, base: Offset, end: Offset) -> Option<Fl
 
 /// A power loss may keep a later page of a file and not an earlier one, where a truncated batch
 /// then shows again. So above the recovery point a gap means that batches were lost. Below it, the
-/// gap is older than the crash, and a read reports it.
+/// gap is older than the crash, and a read reports it. Kafka's followers copy the gaps of a formerly
+/// compacted topic without a checkpoint.
 pub fn lost_batches(known: &Known, batch: &BatchHeader, expected: Offset) -> Option<Flaw> {
     let first = batch.base_offset();
-    let is_lost = first > expected && first >= known.recovery_point && !known.has_gaps;
+    let may_have_gaps = known.has_gaps || known.writer == Writer::Kafka;
+    let is_lost = first > expected && first >= known.recovery_point && !may_have_gaps;
     is_lost.then(|| unexpected_offset(batch, expected))
 }
 

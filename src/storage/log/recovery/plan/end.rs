@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use super::sync;
 use crate::log::recovery::cut::{Cut, Evidence, Reason};
 use crate::log::recovery::facts::{
-    Damage, Known, LastStop, LoadedSegment, LogKind, SegmentFiles, Syncer,
+    Damage, Known, LastStop, LoadedSegment, LogKind, SegmentFiles, Syncer, Writer,
 };
 use crate::log::recovery::step::{FileName, Role, Step};
 use crate::log::segment::FileKind;
@@ -141,7 +141,14 @@ pub fn continues(known: &Known, before: &LoadedSegment, base: Offset) -> bool {
         Ordering::Equal => true,
         // A power loss has undone the removal of a segment, whose offsets were written again.
         Ordering::Less => false,
-        Ordering::Greater => before.flaw.is_none() && is_compacted_gap(known, before.end, base),
+        Ordering::Greater if before.flaw.is_some() => false,
+        Ordering::Greater => match known.writer {
+            Writer::Ottla => is_compacted_gap(known, before.end, base),
+            // Kafka compacts above its recovery point, and notes that only after the whole
+            // cleaning. Its followers begin a segment at the first batch behind a gap. It also goes
+            // on writing behind any gap that its own recovery has found.
+            Writer::Kafka => true,
+        },
     }
 }
 
@@ -234,7 +241,7 @@ pub(super) fn cut_failed_write(segment: &LoadedSegment, next: Offset) -> Option<
 /// zeroes, and a batch that ends in zeroes looks valid. It is acknowledged, and a power loss then
 /// takes its end. Records that may have been acknowledged are not written again, but their length is.
 fn make_lengths_durable(known: &Known, segments: &[LoadedSegment]) -> Vec<Step> {
-    let is_doubtful = |segment: &&LoadedSegment| match segment.end.cmp(&known.recovery_point) {
+    let is_doubtful = |segment: &LoadedSegment| match segment.end.cmp(&known.recovery_point) {
         _ if segment.size == 0 => false,
         Ordering::Greater => true,
         Ordering::Equal => may_be_cut_at_recovery_point(known),
@@ -244,7 +251,13 @@ fn make_lengths_durable(known: &Known, segments: &[LoadedSegment]) -> Vec<Step> 
 
     let mut steps = Vec::new();
     let mut files = Vec::new();
-    for segment in segments.iter().filter(is_doubtful) {
+    for (at, segment) in segments.iter().enumerate() {
+        // Before a gap, that byte would pass for a torn batch, and cost all later segments.
+        let precedes_gap = segments.get(at + 1).is_some_and(|next| next.base > segment.end);
+        if precedes_gap || !is_doubtful(segment) {
+            continue;
+        }
+
         let file = FileName::records(segment.base);
         steps.push(Step::SetLengthAgain { file: file.clone(), bytes: segment.size });
         files.push(file);

@@ -3,6 +3,7 @@
 //! | Line | Means |
 //! |---|---|
 //! | `clean stop`, `synced by owner`, `metadata log`, `compacted`, `full disk`, `no room once` | Otherwise a partition has crashed |
+//! | `from kafka` | Kafka has written the files last |
 //! | `recovery point 4` | Also the durable end of a partition, and its synced end |
 //! | `durable end 4`, `synced end 6`, `log start 2`, `cleaned end 4`, `epoch max 3` | The other checkpoints |
 //! | `start is uncommitted`, `begin anew` | The latter is `Log::create_anew` |
@@ -102,6 +103,7 @@ impl Script {
             ["clean", "stop"] => known.clean_shutdown = true,
             ["synced", "by", "owner"] => known.synced_by_owner = true,
             ["metadata", "log"] => self.topic_id = TopicId::METADATA,
+            ["from", "kafka"] => self.state.is_from_kafka = true,
             ["compacted"] => self.config.cleanup_compact = true,
             ["full", "disk"] => self.is_full = true,
             ["no", "room", "once"] => self.shortage = 1,
