@@ -1,4 +1,4 @@
-"""A mirror goes on through an upgrade from the release, which has copied fewer options, and through a rollback."""
+"""A mirror goes on through an upgrade from the release, and through a rollback."""
 
 import subprocess
 
@@ -31,7 +31,8 @@ def test_a_mirror_that_the_release_began_goes_on_and_is_promoted_without_a_quest
     released.binary = builds.TODAY
     released.start()
     ottla(source, "produce", "orders", stdin="c\n")
-    mirror.start("orders").wait_for_line("orders follows its source: segment.ms=60000")
+    mirror.start("orders").wait_for_round("orders")
+    mirror.wait_until("the option", lambda: "60000" in ottla(released, "config", "get", "--topic", "orders").stdout)
 
     assert [row["outcome"] for row in mirror.rows("promote", "orders")] == ["promoted", "offsets copied"]
     assert ottla(released, "consume", "orders", "-g", "billing", "-e").stdout == "b\nc\n"
