@@ -93,11 +93,6 @@ spec:
               value: 0@ottla-0.$(DOMAIN):9093,1@ottla-1.$(DOMAIN):9093,2@ottla-2.$(DOMAIN):9093
             # Below the mount point, which may have a lost+found.
             - { name: OTTLA_LOG_DIRS, value: /var/lib/ottla/data }
-            - { name: OTTLA_DEFAULT_REPLICATION_FACTOR, value: "3" }
-            - { name: OTTLA_OFFSETS_TOPIC_REPLICATION_FACTOR, value: "3" }
-            - { name: OTTLA_TRANSACTION_STATE_LOG_REPLICATION_FACTOR, value: "3" }
-            - { name: OTTLA_TRANSACTION_STATE_LOG_MIN_ISR, value: "2" }
-            - { name: OTTLA_MIN_INSYNC_REPLICAS, value: "2" }
           ports:
             - { name: kafka, containerPort: 9092 }
             - { name: controller, containerPort: 9093 }

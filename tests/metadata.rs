@@ -77,7 +77,7 @@ async fn open(data: &Path, directory_id: DirectoryId) -> (Started, Flusher) {
         cluster_id: String::new(),
         layers: Layers::default(),
         num_partitions: 1,
-        default_replication_factor: 1,
+        default_replication_factor: None,
         delete_topics: true,
         balance_interval: None,
         idle_interval: None,

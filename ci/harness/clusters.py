@@ -184,6 +184,23 @@ def leaders(node, topic):
     return {index: partition["leader_id"] for index, partition in partitions(node, topic).items()}
 
 
+def described_option(node, kind, name, option):
+    """The entry of DescribeConfigs. The `kind` of a topic is 2, and that of a broker 4."""
+    resource = {"resource_type": kind, "resource_name": name, "configuration_keys": [option]}
+    [result] = ask(node, "DescribeConfigs", 4, {"resources": [resource]})["results"]
+    return result["configs"][0] if result["configs"] else {"value": None}
+
+
+def copies(node, topic):
+    """The replicas of each partition, and how many of them a write needs."""
+    replicas = {len(each["replica_nodes"]) for each in partitions(node, topic).values()}
+    return replicas, described_option(node, 2, topic, "min.insync.replicas")["value"]
+
+
+def wait_for_copies(node, topic, replicas, needed):
+    wait_until(lambda: copies(node, topic) == ({replicas}, str(needed)))
+
+
 def reassign(node, topic, replicas):
     """Asks for these replicas of each partition; None takes a move back."""
     moves = [{"partition_index": index, "replicas": nodes} for index, nodes in replicas.items()]

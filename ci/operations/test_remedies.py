@@ -19,7 +19,7 @@ import brokers
 import foreign_metadata
 import pki
 import pytest
-from clusters import Cluster, ask, leaders, partitions, wait_until
+from clusters import Cluster, ask, leaders, partitions, wait_for_copies, wait_until
 from commands import Target, flags, ottla, ottla_json, rows
 from full_coordinators import SMALL_COORDINATORS, fill_with_transactional_ids, takes_transactional_id
 from metrics_page import TlsNode
@@ -373,6 +373,24 @@ def test_the_replicas_of_an_unregistered_broker_are_replaced(one_controller):
     assert "orders" in trouble.run("topic describe").stdout
     trouble.run("cluster drain", node=2)
     passes(cluster)
+
+
+def test_the_topics_of_a_node_that_has_grown_to_three_get_their_replicas(one_controller, tmp_path):
+    cluster = one_controller(3)
+    first = cluster.nodes[1].start()
+    ottla(first, "topic", "create", "orders", "-p", 2, "-r", 1)
+    ottla(first, "produce", "orders", stdin="old\n")
+    ottla(first, "consume", "orders", "-g", "billing", "-e")
+    (tmp_path / "order.avsc").write_text('"string"')
+    ottla(first, "schema", "register", "orders-value", tmp_path / "order.avsc")
+
+    trouble = reported(cluster.start(), "too_few_replicas")
+    assert "3 topics with fewer replicas" in trouble.detail
+    trouble.run("cluster reassign")
+    passes(cluster)
+
+    for topic in ("orders", "__consumer_offsets", "_schemas"):
+        wait_for_copies(first, topic, 3, 2)
 
 
 def test_more_replicas_let_a_broker_stop(one_controller):

@@ -9,7 +9,7 @@ from pathlib import Path
 import brokers
 import pytest
 import writers
-from clusters import wait_until
+from clusters import wait_for_copies, wait_until
 from commands import BINARY, flags, metric, ottla, ottla_json, rows
 from confluent_kafka import Consumer, Producer
 
@@ -104,6 +104,10 @@ def test_one_node_comes_back_as_three_at_an_earlier_time(new, store):
     for it in cluster.nodes.values():
         ottla(None, "restore", *source(store), "--at", point["time_ms"], "--config", it.directory / "server.properties")
     assert consumed(cluster.start(), "t") == "early\n"
+    wait_for_copies(cluster.nodes[1], "t", 3, 2)
+
+    ottla(cluster, "restore", *source(store), "--topic", "t", "--as", "again")
+    wait_for_copies(cluster.nodes[1], "again", 3, 2)
 
 
 def test_a_restored_node_serves_from_the_old_store_until_it_has_copied_it(new, folder, tmp_path):

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use self::remedies::Means;
+use self::replicas::SparseTopics;
 use self::trouble::{Kind, REPORT_KEY, Report, Trouble};
 use super::cluster::{self, Partition, PartitionId};
 use super::quorum::NO_LEADER;
@@ -17,6 +18,7 @@ use crate::protocol::messages::list_partition_reassignments_request::ListPartiti
 use crate::types::cold::{ColdCollect, ColdSort};
 
 mod remedies;
+pub mod replicas;
 pub mod stop;
 pub mod trouble;
 
@@ -118,6 +120,7 @@ impl Health {
         if may_describe {
             let up = Vec::from_iter(health.survey.up());
             let reports = reports(admin, &up).await;
+            health.add_sparse_topics(SparseTopics::of_reports(admin, &reports).await);
             health.add_reports(reports);
         } else {
             let line = "the quorum and the brokers' own reports are not checked: that needs Describe on the cluster";
@@ -259,6 +262,20 @@ impl Health {
                 joined(brokers)
             );
             self.troubles.push(Trouble::new(Kind::VotersDiffer, detail).on(controller));
+        }
+    }
+
+    fn add_sparse_topics(&mut self, listed: Result<SparseTopics, Error>) {
+        match listed {
+            Ok(topics) => {
+                self.troubles.extend(topics.trouble());
+                self.warnings.extend(topics.warning());
+            }
+            Err(error) => {
+                let detail =
+                    format!("some topics have few replicas, and cannot be listed: {error}");
+                self.troubles.push(Trouble::new(Kind::TooFewReplicas, detail));
+            }
         }
     }
 

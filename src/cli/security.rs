@@ -137,7 +137,7 @@ pub fn run(Command::Init(init): &Command) -> Result<(), Failure> {
     let voters = quorum.entries.len();
     if !starts.is_empty() && quorum.voter(1).is_some() && voters < nodes.len().min(3) {
         output::warn(&format!(
-            "the cluster keeps its controllers and the replication factor {voters}, so one \
+            "the cluster keeps its {voters} controller(s), so one \
              failed node can stop it. If it has never run, remove {dir} and repeat this command"
         ));
     }
@@ -222,25 +222,7 @@ fn node_options(
         (quorum.key, quorum.entries.join(",")),
         ("log.dirs", data_dir.display().to_string()),
     ];
-    // A later broker gets the factors of the first nodes, because all nodes must agree on them.
-    own.into_iter().chain(replication_options(quorum.entries.len())).collect()
-}
-
-/// With three replicas, one node may fail, and each write still has two copies.
-pub fn replication_options(nodes: usize) -> [(&'static str, String); 8] {
-    let replicas = nodes.min(3);
-    let in_sync = if replicas == 3 { 2 } else { 1 };
-    [
-        ("default.replication.factor", replicas),
-        ("min.insync.replicas", in_sync),
-        ("offsets.topic.replication.factor", replicas),
-        ("transaction.state.log.replication.factor", replicas),
-        ("transaction.state.log.min.isr", in_sync),
-        ("share.coordinator.state.topic.replication.factor", replicas),
-        ("share.coordinator.state.topic.min.isr", in_sync),
-        (ottla_config::config::schemas::REPLICATION_FACTOR, replicas),
-    ]
-    .map(|(name, value)| (name, value.to_string()))
+    own.into()
 }
 
 impl Setup {

@@ -37,6 +37,8 @@ pub mod quorum;
 pub mod quota;
 mod redact;
 #[doc(hidden)]
+pub mod replicas;
+#[doc(hidden)]
 pub mod safeguards;
 #[doc(hidden)]
 pub mod sasl;

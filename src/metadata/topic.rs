@@ -79,6 +79,14 @@ impl Topic {
     pub fn partition_count(&self) -> i32 {
         i32::try_from(self.partitions.len()).expect("partition indexes are 32-bit and distinct")
     }
+
+    /// The fewest replicas that a partition has. Those that a reassignment still adds do not count.
+    pub fn replication_factor(&self) -> usize {
+        let settled = |partition: &Arc<PartitionRegistration>| {
+            partition.replicas.len().saturating_sub(partition.adding_replicas.len())
+        };
+        self.partitions.values().map(settled).min().unwrap_or(0)
+    }
 }
 
 impl PartitionRegistration {

@@ -69,6 +69,7 @@ const REASSIGN_EXAMPLES: &str = "\
 Examples:
   ottla cluster reassign orders:0,3 --replicas 4,2,1
   ottla cluster reassign orders payments --replication-factor 3
+  ottla cluster reassign --add-replicas
   ottla cluster reassign orders --log-dir 2:/mnt/second
   ottla cluster reassign --file plan.json --throttle 50MiB";
 

@@ -9,12 +9,11 @@ use std::time::Duration;
 use super::trouble::{Kind, Replication, Report, Trouble};
 use super::{Health, reports};
 use crate::cluster::{self, Partition};
+use crate::config::replicas::MIN_ISR;
 use crate::protocol::messages::describe_cluster_request::DescribeClusterRequest;
 use crate::survey::Survey;
 use crate::words::joined;
 use crate::{Admin, Error, Responses, disks, options};
-
-pub const MIN_ISR: &str = "min.insync.replicas";
 
 /// A healthy broker learns of a commit by its next fetch.
 const METADATA_WAIT_MAX: Duration = Duration::from_secs(5);

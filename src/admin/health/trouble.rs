@@ -29,6 +29,7 @@ pub enum Kind {
     DiskSlow,
     ReplicaDamaged,
     UnderReplicated,
+    TooFewReplicas,
     BackupBehind,
     BackupOptions,
     StoreUnusable,
@@ -84,6 +85,9 @@ pub struct Report {
     /// The brokers with a replica of a partition that is damaged on this broker. `None` from an
     /// earlier release.
     pub repair_sources: Option<BTreeSet<i32>>,
+    /// Some topics have fewer replicas than the cluster could give them. `None` from an earlier
+    /// release.
+    pub has_sparse_topics: Option<bool>,
 }
 
 /// Numbers of partitions.
@@ -192,6 +196,10 @@ impl Kind {
             Kind::UnderReplicated => {
                 "Wait while replicas catch up. `ottla topic describe --under-replicated` shows \
                  which are behind."
+            }
+            Kind::TooFewReplicas => {
+                "Run `ottla cluster reassign --add-replicas`. A topic that is meant to have one \
+                 replica needs min.insync.replicas=1 among its own options."
             }
             Kind::BackupBehind => {
                 "Bring back the object store and all partitions, then run `ottla backup now`."

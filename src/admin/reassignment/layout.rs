@@ -13,6 +13,7 @@ use super::planner::{self, Aim, Broker, Placement, Role, TooFewBrokers};
 use super::{Move, Plan, leaderless, load, running};
 use crate::cluster::{self, Partition, PartitionId};
 use crate::disks::LogDirs;
+use crate::health::replicas::SparseTopics;
 use crate::quorum::NO_LEADER;
 use crate::survey::Survey;
 use crate::types::cold::{ColdCollect, ColdSort};
@@ -165,6 +166,24 @@ impl Layout {
             selected.contains(&partition.id()) && partition.replicas.len() != replication_factor
         };
         self.plan_movable(Aim::ReplicationFactor(replication_factor), differs, &[])
+    }
+
+    /// Gives each topic the replicas that it should have. No partition loses one.
+    pub fn add_replicas(&self, sparse: &SparseTopics) -> Result<Plan, Error> {
+        self.check_idle()?;
+
+        let mut whole = Plan::default();
+        for (wanted, topics) in sparse.lacking() {
+            let lacks_replicas = |partition: &Partition| {
+                topics.contains(partition.topic.as_str()) && partition.replicas.len() < wanted
+            };
+            let plan = self.plan_movable(Aim::ReplicationFactor(wanted), lacks_replicas, &[])?;
+            whole.changes.extend(plan.changes);
+            whole.warnings.extend(plan.warnings);
+            whole.left_out.extend(plan.left_out);
+        }
+        whole.changes.cold_sort_by_key(Move::id);
+        Ok(whole)
     }
 
     /// It may replace moves that are under way: see `check_continues`.

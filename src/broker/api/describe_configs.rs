@@ -8,12 +8,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::admin::health::replicas::SparseTopic;
 use crate::admin::health::trouble::Report;
 use crate::api::{RequestContext, broker_loggers};
 use crate::config::alter::ResourceType;
 use crate::config::describe::{
     ConfigEntry, describe_broker, describe_cluster, describe_stored, describe_topic,
 };
+use crate::config::replicas::FACTOR;
 use crate::config::share::DeliveryConfig;
 use crate::controller::topics::check_name;
 use crate::env::Env;
@@ -38,6 +40,9 @@ pub async fn handle(
 ) -> DescribeConfigsResponse {
     if request.resources == Report::request(ctx.broker.node().0).resources {
         return Box::pin(super::report::serve(&ctx, access)).await;
+    }
+    if request.resources == SparseTopic::request(ctx.broker.node().0).resources {
+        return super::report::serve_sparse_topics(&ctx, &access);
     }
 
     let image = ctx.broker.image();
@@ -108,7 +113,9 @@ fn describe(
         }
         ConfigResource::BROKER => {
             check_broker_name(ctx, name)?;
-            Ok(response_configs(with_broker_id(describe_broker(&settings.layers))))
+            let mut entries = with_broker_id(describe_broker(&settings.layers));
+            show_default_factor(&mut entries, ctx.broker.cluster().default_replication_factor());
+            Ok(response_configs(entries))
         }
         ConfigResource::CLIENT_METRICS | ConfigResource::GROUP if name.is_empty() => {
             Err((ErrorCode::InvalidRequest, "The name must not be empty".to_owned()))
@@ -131,6 +138,16 @@ fn describe(
             Err((ErrorCode::InvalidRequest, message))
         }
     }
+}
+
+/// Some programs, such as Debezium, create their topics with the factor that a broker describes.
+fn show_default_factor(entries: &mut [ConfigEntry], factor: usize) {
+    let entry = entries.iter_mut().find(|entry| entry.name == FACTOR);
+    let entry = entry.expect("each option is described");
+
+    let default = entry.synonyms.last_mut().expect("the option has a default");
+    default.value = Some(factor.to_string());
+    entry.value.clone_from(&entry.synonyms[0].value);
 }
 
 /// Kafka also lists `node.id` under its old name, and tools read that one.

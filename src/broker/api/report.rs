@@ -1,14 +1,17 @@
 //! Serves the report of a broker's own trouble, which `admin/health` asks for as an option.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use crate::admin::health::is_under_replicated;
-use crate::admin::health::stop::MIN_ISR;
+use crate::admin::health::replicas::SparseTopic;
 use crate::admin::health::trouble::{HiddenFaults, Kind, REPORT_KEY, Replication, Report, Trouble};
 use crate::admin::words::examples;
 use crate::api::RequestContext;
 use crate::broker::{Broker, trouble};
+use crate::config::replicas::MIN_ISR;
 use crate::config::{durability, second_cluster};
+use crate::controller::replication_factor::{self, FewReplicas};
 use crate::metadata::authorizer::Access;
 use crate::metadata::image::ConfigResource;
 use crate::protocol::messages::describe_configs_response::{
@@ -41,6 +44,7 @@ pub(super) async fn serve(ctx: &RequestContext, access: Access) -> DescribeConfi
             if access.allows_cluster(Operation::DescribeConfigs) {
                 report.warnings.extend(shared_addresses(&ctx.broker));
             }
+            report.has_sparse_topics = Some(!sparse_topics(&ctx.broker, &Access::ALL).is_empty());
             add_hidden(ctx, &access, &mut report);
             add_unlisted_controllers(&ctx.broker, &mut report);
             if !access.allows_cluster(Operation::DescribeConfigs) {
@@ -57,6 +61,41 @@ pub(super) async fn serve(ctx: &RequestContext, access: Access) -> DescribeConfi
         Err(code) => result.error_code = code.code(),
     }
     DescribeConfigsResponse { results: vec![result], ..DescribeConfigsResponse::default() }
+}
+
+/// Needs Describe on the cluster, as the report does.
+pub(super) fn serve_sparse_topics(
+    ctx: &RequestContext,
+    access: &Access,
+) -> DescribeConfigsResponse {
+    let mut result = DescribeConfigsResult::default();
+    match access.check_cluster(Operation::Describe) {
+        Ok(()) => {
+            let topics = sparse_topics(&ctx.broker, access);
+            result.configs = topics.iter().map(SparseTopic::to_entry).collect();
+        }
+        Err(code) => result.error_code = code.code(),
+    }
+    DescribeConfigsResponse { results: vec![result], ..DescribeConfigsResponse::default() }
+}
+
+fn sparse_topics(broker: &Broker, access: &Access) -> Vec<SparseTopic> {
+    let image = broker.image();
+    let settings = broker.settings();
+
+    let mut topics = Vec::new();
+    for topic in image.topics_by_name(Bound::Unbounded) {
+        let few =
+            replication_factor::few_replicas(&image, topic, image.brokers.len(), &settings.layers);
+        let wanted = match few {
+            None => continue,
+            Some(FewReplicas::Unintended { wanted }) => Some(wanted),
+            Some(FewReplicas::KeptOnce) => None,
+        };
+        let is_visible = access.allows_topic(Operation::Describe, &topic.name);
+        topics.push(SparseTopic { name: is_visible.then(|| topic.name.to_string()), wanted });
+    }
+    topics
 }
 
 /// Of the stored options, and of those that this node was started with.

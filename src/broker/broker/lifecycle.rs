@@ -265,7 +265,6 @@ impl Broker {
             if !delta.topics_removed.is_empty() {
                 self.meters.forget_deleted(&image);
             }
-            self.on_demand.warn_of_missing_copies(&image);
             self.coordinators.follow_coordinators(&image);
             self.cluster.env.probe(|| probe::Event::MetadataPublished { end });
         }

@@ -97,7 +97,11 @@ pub async fn register_controller(
     node: NodeId,
     incarnation_id: IncarnationId,
     endpoints: &[Endpoint],
+    is_also_broker: bool,
 ) -> Result<(), RegisterError> {
+    let mut features = features::of_controller();
+    features.extend(is_also_broker.then(features::also_broker));
+
     let listener = |endpoint: &Endpoint| controller_registration_request::Listener {
         name: Text::new(&endpoint.name),
         host: Text::new(&endpoint.host),
@@ -109,7 +113,7 @@ pub async fn register_controller(
         incarnation_id,
         zk_migration_ready: false,
         listeners: endpoints.iter().map(listener).collect(),
-        features: features::of_controller(),
+        features,
     };
     let (response, _) = ask(env, controller, request).await?;
     accepted(response.error_code)

@@ -349,11 +349,7 @@ impl Schemas {
 
     async fn create_topic(&self) -> Result<(), Error> {
         let settings = self.cluster.settings();
-        let is_default = settings.layers.startup(REPLICATION_FACTOR).is_none();
-        let replication_factor = match is_default && self.on_demand.stays_alone(&settings) {
-            true => 1,
-            false => settings.layers.schema_registry_replication_factor(),
-        };
+        let replication_factor = self.on_demand.own_factor(TOPIC, &settings);
 
         let initial = initial_options(replication_factor as usize);
         let configs = PINNED.into_iter().chain(initial).chain([(OWNER, FIRST_OWNER)]);
@@ -379,7 +375,9 @@ impl Schemas {
             ErrorCode::from_code(failed.error_code).unwrap_or(ErrorCode::UnknownServerError);
         let why = match error {
             ErrorCode::InvalidReplicationFactor => {
-                format!("start {replication_factor} brokers, or lower {REPLICATION_FACTOR}")
+                format!(
+                    "start {replication_factor} brokers, or set {REPLICATION_FACTOR} to a lower number"
+                )
             }
             _ => failed.error_message.as_deref().unwrap_or(error.name()).to_owned(),
         };

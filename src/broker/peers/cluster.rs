@@ -11,6 +11,7 @@ use crate::client::connection::Connection;
 use crate::client::pool::{ConnectionPool, Peer};
 use crate::config::settings::Settings;
 use crate::controller::handle::ControllerHandle;
+use crate::controller::replication_factor;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::erased::DynEnv;
@@ -62,6 +63,12 @@ impl ClusterView {
     /// Whether this node is the only one of its cluster.
     pub fn is_alone(&self) -> bool {
         self.image().brokers.len() == 1 && self.quorum.describe().voters.len() == 1
+    }
+
+    /// The replicas that a new topic gets if no option has a number.
+    pub fn default_replication_factor(&self) -> usize {
+        let other_voters = Vec::from_iter(self.quorum.other_voters().iter().map(|voter| voter.id));
+        replication_factor::by_default(&self.image(), &other_voters, &self.settings().layers)
     }
 
     /// To be called for each fetch of a follower, and each response of a leader.

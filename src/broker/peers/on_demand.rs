@@ -1,6 +1,6 @@
 //! Creates the topics that clients need: those that they name, and the internal ones.
 //!
-//! A replication factor that somebody has set is never lowered: the topic waits for enough brokers (KIP-115).
+//! A replication factor is never lowered: the topic waits for enough brokers (KIP-115).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -9,16 +9,15 @@ use std::time::Duration;
 use ottla_base::{debug, warn};
 
 use crate::client::envelope::Caller;
-use crate::config::broker::BrokerConfig;
 use crate::config::quorum::sign_of_other_nodes;
-use crate::config::schemas;
+use crate::config::replicas::{FACTOR, FULL_FACTOR, MIN_ISR, own_factor_option};
 use crate::config::settings::Settings;
 use crate::controller::mutation_quota::OverQuota;
 use crate::controller::request::Requester;
 use crate::coordinator::{group, share, transaction};
 use crate::env::Env;
 use crate::env::clock::Clock;
-use crate::metadata::image::MetadataImage;
+use crate::metadata::topic::Topic;
 use crate::peers::cluster::ClusterView;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::create_topics_request::{
@@ -35,7 +34,6 @@ const CREATED_PARTITIONS_MAX: usize = 5000;
 
 /// Clients ask for a missing topic several times a second.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-const INTERNAL_TOPICS: [&str; 3] = [group::TOPIC, transaction::TOPIC, share::TOPIC];
 
 pub(crate) struct OnDemandTopics {
     cluster: Arc<ClusterView>,
@@ -45,10 +43,8 @@ pub(crate) struct OnDemandTopics {
 #[derive(Default)]
 struct OnDemand {
     being_created: BTreeSet<String>,
-    /// By `factor_option`.
+    /// By the option that has the replication factor.
     warned_at: BTreeMap<&'static str, Instant>,
-    /// The internal topics with too few copies that the log has told of.
-    reported: BTreeSet<&'static str>,
 }
 
 impl OnDemandTopics {
@@ -120,26 +116,36 @@ impl OnDemandTopics {
         }
     }
 
-    /// Whether this is a single node, and nothing in its options says that others will join.
-    pub(crate) fn stays_alone(&self, Settings { layers, config, .. }: &Settings) -> bool {
+    /// The replication factor of a topic that the cluster creates for itself.
+    ///
+    /// The broker decides that, and not the controller, whose `default.replication.factor` may be 1.
+    pub(crate) fn own_factor(&self, topic: &str, settings: &Settings) -> i16 {
+        let Settings { layers, config, .. } = settings;
+        if let Some(chosen) = layers.chosen_replicas(factor_option(topic)) {
+            return chosen as i16;
+        }
+
+        let by_default = self.cluster.default_replication_factor();
         let expects_others =
             self.cluster.quorum.can_be_joined() && sign_of_other_nodes(config, layers).is_some();
-        self.cluster.is_alone() && !expects_others
+        if self.cluster.is_alone() && !expects_others {
+            return by_default as i16;
+        }
+
+        // Brokers that are no controllers are unknown until they register, and the first one that
+        // does must not become the only home of all groups.
+        let of_other_topics = layers.chosen_replicas(FACTOR).unwrap_or(0);
+        by_default.max(of_other_topics).clamp(2, FULL_FACTOR) as i16
     }
 
     fn creatable(&self, name: &str, settings: &Settings) -> CreatableTopic {
-        let mut topic = configured(name, &settings.config);
-        if settings.layers.startup(factor_option(name)).is_some() {
-            return topic;
-        }
-        if !INTERNAL_TOPICS.contains(&name) {
+        let replication_factor = match settings.layers.startup(FACTOR) {
+            _ if Topic::is_internal(name) => self.own_factor(name, settings),
+            Some(_) => settings.config.default_replication_factor as i16,
             // The controller's default, which somebody may have set there.
-            topic.replication_factor = -1;
-        } else if self.stays_alone(settings) {
-            // Kafka's default of 3 would leave a single node without groups and transactions.
-            topic.replication_factor = 1;
-        }
-        topic
+            None => -1,
+        };
+        configured(name, replication_factor, settings)
     }
 
     fn warn_of_few_brokers(&self, topic: &str) {
@@ -154,43 +160,8 @@ impl OnDemandTopics {
                 brokers,
                 option,
                 "a topic is not created yet: its replication factor is \
-                higher than the number of brokers. Start more brokers, or lower the option"
+                higher than the number of brokers. Start more brokers, or set the option to a lower number"
             );
-        }
-    }
-
-    /// Warns once of an internal topic that has fewer replicas than configured, as after a single node has grown.
-    pub(crate) fn warn_of_missing_copies(&self, image: &MetadataImage) {
-        let settings = self.cluster.settings();
-        let of_registry = image.registry_owner(schemas::TOPIC).map(|_| schemas::TOPIC);
-        for name in INTERNAL_TOPICS.into_iter().chain(of_registry) {
-            let Some(topic) = image.topic(name) else { continue };
-            let replicas = topic.partitions.iter().map(|(_, it)| it.replicas.len()).min();
-            let replicas = replicas.unwrap_or(0);
-            let is_of_registry = name == schemas::TOPIC;
-            let option =
-                if is_of_registry { schemas::REPLICATION_FACTOR } else { factor_option(name) };
-            let wanted = match name {
-                group::TOPIC => settings.config.offsets_topic_replication_factor,
-                share::TOPIC => settings.config.share_coordinator_state_topic_replication_factor,
-                schemas::TOPIC => settings.layers.schema_registry_replication_factor(),
-                _ => settings.config.transaction_state_log_replication_factor,
-            };
-            let is_wanted =
-                settings.layers.startup(option).is_some() || image.brokers.len() > replicas;
-            if replicas >= wanted as usize || !is_wanted {
-                self.on_demand().reported.remove(name);
-            } else if self.on_demand().reported.insert(name) {
-                warn!(
-                    target: LOG_TARGET,
-                    topic = name,
-                    replicas,
-                    wanted,
-                    option,
-                    "an internal topic has fewer replicas \
-                    than configured; add some with `ottla cluster reassign`"
-                );
-            }
         }
     }
 
@@ -201,63 +172,69 @@ impl OnDemandTopics {
 
 /// The option with the replication factor of a topic.
 fn factor_option(topic: &str) -> &'static str {
-    match topic {
-        group::TOPIC => "offsets.topic.replication.factor",
-        transaction::TOPIC => "transaction.state.log.replication.factor",
-        share::TOPIC => "share.coordinator.state.topic.replication.factor",
-        _ => "default.replication.factor",
-    }
+    own_factor_option(topic).unwrap_or(FACTOR)
 }
 
 /// How a topic is created that a client needs and that does not exist.
-fn configured(name: &str, config: &BrokerConfig) -> CreatableTopic {
-    let topic = CreatableTopic {
-        name: Text::new(name),
-        num_partitions: -1,
-        replication_factor: config.default_replication_factor as i16,
-        ..CreatableTopic::default()
+fn configured(name: &str, replication_factor: i16, settings: &Settings) -> CreatableTopic {
+    let Settings { layers, config, .. } = settings;
+    let option = |name: &'static str, value: String| CreatableTopicConfig {
+        name: Text::from(name),
+        value: Some(Text::from(value)),
     };
-    let with = |num_partitions, replication_factor, configs: &[(&'static str, &str)]| {
-        let configs = configs.iter().map(|(name, value)| CreatableTopicConfig {
-            name: Text::from(*name),
-            value: Some(Text::new(value)),
-        });
-        let configs = configs.collect();
-        CreatableTopic { num_partitions, replication_factor, configs, ..topic.clone() }
+    // Kafka's default of 2 would stop a topic with two replicas whenever one of them restarts.
+    let min_isr = |broker_option: &str, value: i32| {
+        let applies =
+            layers.startup(broker_option).is_some() || replication_factor as usize >= FULL_FACTOR;
+        applies.then(|| option(MIN_ISR, value.to_string()))
     };
+    let with = |num_partitions,
+                configs: &[(&'static str, &str)],
+                min_isr: Option<CreatableTopicConfig>| {
+        let configs = configs.iter().map(|&(name, value)| option(name, value.to_owned()));
+        CreatableTopic {
+            name: Text::new(name),
+            num_partitions,
+            replication_factor,
+            configs: configs.chain(min_isr).collect(),
+            ..CreatableTopic::default()
+        }
+    };
+
     match name {
         group::TOPIC => with(
             config.offsets_topic_num_partitions,
-            config.offsets_topic_replication_factor,
             &[
                 ("cleanup.policy", "compact"),
                 ("compression.type", "producer"),
                 ("segment.bytes", &config.offsets_topic_segment_bytes.to_string()),
             ],
+            None,
         ),
         transaction::TOPIC => with(
             config.transaction_state_log_num_partitions,
-            config.transaction_state_log_replication_factor,
             &[
                 ("cleanup.policy", "compact"),
                 ("compression.type", "uncompressed"),
-                ("min.insync.replicas", &config.transaction_state_log_min_isr.to_string()),
                 ("segment.bytes", &config.transaction_state_log_segment_bytes.to_string()),
                 ("unclean.leader.election.enable", "false"),
             ],
+            min_isr("transaction.state.log.min.isr", config.transaction_state_log_min_isr),
         ),
         share::TOPIC => with(
             config.share_coordinator_state_topic_num_partitions,
-            config.share_coordinator_state_topic_replication_factor,
             &[
                 ("cleanup.policy", "delete"),
                 ("compression.type", "producer"),
-                ("min.insync.replicas", &config.share_coordinator_state_topic_min_isr.to_string()),
                 ("retention.bytes", "-1"),
                 ("retention.ms", "-1"),
                 ("segment.bytes", &config.share_coordinator_state_topic_segment_bytes.to_string()),
             ],
+            min_isr(
+                "share.coordinator.state.topic.min.isr",
+                config.share_coordinator_state_topic_min_isr.into(),
+            ),
         ),
-        _ => topic,
+        _ => with(-1, &[], None),
     }
 }

@@ -228,7 +228,6 @@ impl Layout {
             let below = if node.id == 1 { FIRST_REGISTRY_BELOW } else { OTHER_REGISTRIES_BELOW };
             own.push((schemas::LISTENER, node.http_address(self.requested_port, below)));
         }
-        own.extend(security::replication_options(self.nodes.len()));
         if let Some(setup) = &self.security {
             own.extend(setup.options(&setup.issue(
                 node.id.into(),

@@ -176,7 +176,8 @@ options! {
 
     /// The number of partitions of a new topic, if the client does not choose it.
     num_partitions: i32 = "1" in at_least(1), "num.partitions", ReadOnly;
-    /// The number of replicas of a new topic, if the client does not choose it.
+    /// The number of replicas of a new topic, if the client does not choose it. If this is not set, a
+    /// topic gets one replica for each broker, up to three.
     default_replication_factor: i32 = "1" in at_least(1),
         "default.replication.factor", ReadOnly;
     /// Whether an unknown topic is created when a client requests it.
@@ -342,7 +343,7 @@ options! {
     compression_zstd_level: i32 = "3" in between(-131_072, 22),
         "compression.zstd.level", ClusterWide;
     /// The number of in-sync replicas that a write with acks=all needs.
-    /// With fewer, consumers get no new records.
+    /// With fewer, consumers get no new records. If this is not set, a topic with three replicas needs two.
     min_insync_replicas: i32 = "1" in at_least(1), "min.insync.replicas", ClusterWide;
     /// How long the state of an idle producer is kept, to recognize duplicates.
     producer_id_expiration_ms: i32 = "86400000" in at_least(1),
@@ -496,7 +497,8 @@ options! {
     /// The compression of the topic for share groups: 0 none, 1 gzip, 2 snappy, 3 lz4, 4 zstd.
     share_coordinator_state_topic_compression_codec: i32 = "0" in between(0, 4),
         "share.coordinator.state.topic.compression.codec", ReadOnly;
-    /// The in-sync replicas that the topic for share groups needs. Used when the topic is created.
+    /// The in-sync replicas that the topic for share groups needs. Used when the topic is created. If it is
+    /// not set, it holds only for three replicas or more.
     share_coordinator_state_topic_min_isr: i16 = "2" in between(1, 32767),
         "share.coordinator.state.topic.min.isr", ReadOnly;
     /// The number of partitions of the topic for share groups. Used when the topic is created.
@@ -506,7 +508,7 @@ options! {
     share_coordinator_state_topic_prune_interval_ms: i32 = "300000" in at_least(1),
         "share.coordinator.state.topic.prune.interval.ms", ReadOnly;
     /// The number of replicas of the topic for share groups. Used when the topic is created. If it is not
-    /// set, a single node has one.
+    /// set, a cluster of fewer than three brokers has one replica on each.
     share_coordinator_state_topic_replication_factor: i16 = "3" in between(1, 32767),
         "share.coordinator.state.topic.replication.factor", ReadOnly;
     /// The largest segment of the topic for share groups. Used when the topic is created.
@@ -581,7 +583,7 @@ options! {
     offsets_topic_num_partitions: i32 = "50" in at_least(1),
         "offsets.topic.num.partitions", ReadOnly;
     /// The number of replicas of the topic for groups. Used when the topic is created. If it is not set, a
-    /// single node has one.
+    /// cluster of fewer than three brokers has one replica on each.
     offsets_topic_replication_factor: i16 = "3" in between(1, 32767),
         "offsets.topic.replication.factor", ReadOnly;
     /// The largest segment of the topic for groups. Used when the topic is created.
@@ -608,14 +610,15 @@ options! {
     /// Bytes that are read at a time when transactions are loaded.
     transaction_state_log_load_buffer_size: i32 = "5242880" in at_least(1),
         "transaction.state.log.load.buffer.size", ReadOnly;
-    /// The in-sync replicas that the topic for transactions needs. Used when the topic is created.
+    /// The in-sync replicas that the topic for transactions needs. Used when the topic is created. If it is
+    /// not set, it holds only for three replicas or more.
     transaction_state_log_min_isr: i32 = "2" in at_least(1),
         "transaction.state.log.min.isr", ReadOnly;
     /// The number of partitions of the topic for transactions. Used when the topic is created.
     transaction_state_log_num_partitions: i32 = "50" in at_least(1),
         "transaction.state.log.num.partitions", ReadOnly;
     /// The number of replicas of the topic for transactions. Used when the topic is created. If it is not
-    /// set, a single node has one.
+    /// set, a cluster of fewer than three brokers has one replica on each.
     transaction_state_log_replication_factor: i16 = "3" in between(1, 32767),
         "transaction.state.log.replication.factor", ReadOnly;
     /// The largest segment of the topic for transactions. Used when the topic is created.

@@ -12,6 +12,7 @@ use super::broker::BROKER_OPTIONS;
 use super::layers::{Layers, Source};
 use super::option::{Kind, Opt, find};
 use super::per_listener;
+use super::replicas::{MIN_ISR_OF_FILES, is_derived};
 use super::topic::{TOPIC_OPTIONS, fallbacks, inherited};
 use crate::types::cold::ColdSort;
 
@@ -46,7 +47,7 @@ pub fn describe_broker(layers: &Layers) -> Vec<ConfigEntry> {
     let mut others: BTreeMap<&str, Vec<Synonym>> = BTreeMap::new();
     for (source, values) in dynamic {
         for (name, value) in values {
-            if options().all(|option| option.name != name) {
+            if name != MIN_ISR_OF_FILES && options().all(|option| option.name != name) {
                 others.entry(name).or_default().push(redacted_synonym(name, value, source));
             }
         }
@@ -85,7 +86,7 @@ pub fn describe_cluster(layers: &Layers) -> Vec<ConfigEntry> {
             None => unknown_entry(name, synonyms),
         }
     };
-    layers.cluster().iter().map(entry).collect()
+    layers.cluster().iter().filter(|(name, _)| *name != MIN_ISR_OF_FILES).map(entry).collect()
 }
 
 /// The options that are set for a group, or for a subscription to client metrics.
@@ -140,7 +141,15 @@ fn topic_entry(
     overrides: &BTreeMap<String, String>,
     layers: &Layers,
 ) -> ConfigEntry {
-    let own = overrides.get(option.name).map(|text| canonical(option, text));
+    let stored = overrides.get(option.name);
+    let own = stored.map(|text| canonical(option, text));
+    if stored.is_some_and(|text| is_derived(option.name, text)) {
+        // Tools that keep a topic's options in step with a file would remove one that the topic sets.
+        let name = option.name.to_owned();
+        let default = Synonym { name, value: own.clone(), source: Source::Default };
+        return entry_of(option, own, vec![default]);
+    }
+
     let mut synonyms = Vec::new();
     if let Some(value) = &own {
         let (name, value) = (option.name.to_owned(), Some(value.clone()));

@@ -3,6 +3,7 @@
 use super::http::HttpListener;
 use super::layers::Layers;
 use super::option::{Dynamic, Kind, Opt, OptionValue, between};
+use super::replicas::{FULL_FACTOR, MIN_ISR};
 
 /// The topic with the state of the registry.
 pub const TOPIC: &str = "_schemas";
@@ -21,14 +22,15 @@ pub const PINNED: [(&str, &str); 3] = [
 
 /// What the registry sets when it creates or adopts its topic. An operator may change these.
 #[doc(hidden)]
-pub fn initial_options(replicas: usize) -> [(&'static str, &'static str); 4] {
-    [
-        ("min.insync.replicas", if replicas >= 3 { "2" } else { "1" }),
+pub fn initial_options(replicas: usize) -> Vec<(&'static str, &'static str)> {
+    let mut options = vec![
         ("max.message.bytes", "4194304"),
         ("segment.bytes", "16777216"),
         // Ten years. A replica that has missed a tombstone would bring its schema back.
         ("delete.retention.ms", "315360000000"),
-    ]
+    ];
+    options.extend((replicas >= FULL_FACTOR).then_some((MIN_ISR, "2")));
+    options
 }
 
 const STRATEGIES: &[&str] = &[
@@ -43,7 +45,7 @@ pub(super) const OF_BROKERS: [Opt; 3] = [
         .doc("Where this node serves the REST API of the schema registry: HOST:PORT, https://HOST:PORT, or off."),
     Opt::new(REPLICATION_FACTOR, Kind::Int, "3")
         .range(between(1, i16::MAX as i64))
-        .doc("The replication factor of the schema registry's topic `_schemas`, which is created with the first schema. A single node takes 1, unless this is set."),
+        .doc("The replication factor of the schema registry's topic `_schemas`, which is created with the first schema. If it is not set, a cluster of fewer than three brokers has one replica on each."),
     Opt::new(EXTERNAL_URL, Kind::Password, "null")
         .verify(check_url)
         .doc("Another schema registry, from which the console and validation take their schemas: https://USER:PASSWORD@HOST:PORT."),
@@ -140,12 +142,6 @@ impl Layers {
     pub fn schema_registry_listener(&self) -> HttpListener {
         let text = self.effective(&OF_BROKERS[0]).ok().flatten();
         text.and_then(|text| HttpListener::parse(&text)).unwrap_or(HttpListener::Off)
-    }
-
-    #[doc(hidden)]
-    pub fn schema_registry_replication_factor(&self) -> i16 {
-        let text = self.effective(&OF_BROKERS[1]).ok().flatten();
-        text.and_then(|text| text.parse().ok()).expect("the start has checked it")
     }
 
     #[doc(hidden)]

@@ -82,7 +82,8 @@ pub(super) const SOURCE_SECRET: Opt = Opt::new(
 
 /// What a cluster notes about itself. It is no choice of a user.
 #[doc(hidden)]
-pub const CLUSTER_FACTS: [&str; 5] = [
+pub const CLUSTER_FACTS: [&str; 6] = [
+    super::replicas::MIN_ISR_OF_FILES,
     STORE_ID,
     COMPARE_RECORDS.name,
     RESTORE_ID.name,

@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 
 use super::alter::ResourceType;
 use super::option::{Kind, Opt, Range, split_list};
+use super::replicas::MIN_ISR;
 use super::spelling::CONNECTION_LIMITS;
 use super::tls::is_tls_key;
 use super::topic::TOPIC_OPTIONS;
 
 const INT_MAX: &str = "2147483647";
 const LONG_MAX: &str = "9223372036854775807";
-const MIN_ISR: &str = "min.insync.replicas";
 
 /// The options that guard records, each with its safest value. The row of a topic option also
 /// counts for the broker option that is its default.

@@ -84,7 +84,8 @@ options! {
     min_compaction_lag_ms: i64 = "0" in at_least(0),
         "min.compaction.lag.ms" from "log.cleaner.min.compaction.lag.ms", Topic;
     /// The number of in-sync replicas that a write with acks=all needs.
-    /// With fewer, consumers get no new records.
+    /// With fewer, consumers get no new records. If neither the topic nor the brokers set this, a topic
+    /// with three replicas needs two.
     min_insync_replicas: i32 = "1" in at_least(1),
         "min.insync.replicas" from "min.insync.replicas", Topic;
     /// How many bytes of a tiered partition stay on the disk; -2 means as retention.bytes.

@@ -12,12 +12,14 @@ use std::collections::BTreeSet;
 use crate::config::alter::{self, Changes, ListEdit, ResourceType, edit_list};
 use crate::config::cordon::CORDONED_LOG_DIRS;
 use crate::config::layers::Layers;
+use crate::config::replicas::MIN_ISR;
 use crate::config::store::{CLUSTER_FACTS, TIERED};
 use crate::config::{mirror, per_listener};
 use crate::controller::api_error::ApiError;
 use crate::controller::bootstrap;
 use crate::controller::context::{Context, owned_overrides};
 use crate::controller::features::OBJECT_STORE;
+use crate::controller::min_isr;
 use crate::controller::request::{ControllerError, ControllerRequest, ControllerResult};
 use crate::controller::topics::{BATCH_RECORDS_MAX, check_name};
 use crate::metadata::apply::NO_LEADER_CHANGE;
@@ -54,7 +56,6 @@ const SUBTRACT: i8 = 3;
 const TEXT_BYTES_MAX: usize = 4 << 20;
 
 const FLUSH_MESSAGES: &str = "flush.messages";
-pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 
 impl ControllerRequest for IncrementalAlterConfigsRequest {
     fn decide(
@@ -79,14 +80,7 @@ impl ControllerRequest for IncrementalAlterConfigsRequest {
             let error = ApiError::new(ErrorCode::PolicyViolation, message);
             return ControllerResult::new(vec![], same_error_for_all(self, &error));
         }
-        records.extend(restored_candidates(context.image, &records));
-        records.extend(new_epochs(context.image, &records));
-        if records.len() > BATCH_RECORDS_MAX
-            && MetadataVersion::of(context.image).has_transactions()
-        {
-            // Otherwise the next controller could have the new option without all new epochs.
-            records = bootstrap::in_transaction("Altered configuration", records);
-        }
+        let mut records = with_partition_changes(context.image, records);
         if self.validate_only {
             records.clear();
         }
@@ -97,6 +91,33 @@ impl ControllerRequest for IncrementalAlterConfigsRequest {
     fn error_response(&self, error: &ControllerError) -> IncrementalAlterConfigsResponse {
         same_error_for_all(self, &ApiError::from_controller(error))
     }
+}
+
+/// The records for changes that the controller has decided itself.
+pub(super) fn own_changes(
+    context: &Context<'_>,
+    changes: Vec<(ConfigResource, Changes)>,
+) -> Vec<MetadataRecord> {
+    let elr_search = ElrSearch { image: context.image, of_cluster: OnceCell::new() };
+    let mut records = Vec::new();
+    for (resource, changes) in changes {
+        records.extend(apply(context, &resource, changes, &elr_search));
+    }
+    with_partition_changes(context.image, records)
+}
+
+/// The `records` of changed options, and the changes of partitions that must come with them.
+fn with_partition_changes(
+    image: &MetadataImage,
+    mut records: Vec<MetadataRecord>,
+) -> Vec<MetadataRecord> {
+    records.extend(restored_candidates(image, &records));
+    records.extend(new_epochs(image, &records));
+    if records.len() > BATCH_RECORDS_MAX && MetadataVersion::of(image).has_transactions() {
+        // Otherwise the next controller could have the new option without all new epochs.
+        return bootstrap::in_transaction("Altered configuration", records);
+    }
+    records
 }
 
 fn text_bytes(records: &[MetadataRecord]) -> usize {
@@ -114,7 +135,7 @@ fn text_bytes(records: &[MetadataRecord]) -> usize {
 /// `min.insync.replicas` a new partition epoch keeps a leader from shrinking its in-sync set.
 fn new_epochs(image: &MetadataImage, records: &[MetadataRecord]) -> Vec<MetadataRecord> {
     let flush = OptionChange::of(records, FLUSH_MESSAGES, "log.flush.interval.messages");
-    let isr_min = OptionChange::of(records, MIN_INSYNC_REPLICAS, MIN_INSYNC_REPLICAS);
+    let isr_min = OptionChange::of(records, MIN_ISR, MIN_ISR);
     let named = flush.named.union(&isr_min.named).copied();
 
     let mut epochs = Vec::new();
@@ -293,8 +314,9 @@ fn alter_one(
         Some(broker) => &context.settings.layers_of(broker, context.image),
         None => context.layers,
     };
-    let changes = changes(context, &resource, &request.configs, layers)?;
+    let mut changes = changes(context, &resource, &request.configs, layers)?;
     check_changes(context, &resource, &changes, layers)?;
+    min_isr::complete_changes(context, &resource, &mut changes);
     Ok(apply(context, &resource, changes, elr_search))
 }
 
@@ -414,7 +436,7 @@ fn apply(
         if current.get(&*name).map(|current| &**current) == value.as_deref() {
             continue;
         }
-        elr_unsound |= name == MIN_INSYNC_REPLICAS;
+        elr_unsound |= name == MIN_ISR;
         let record = ConfigRecord {
             resource_type: resource.kind,
             resource_name: Text::new(&resource.name),
@@ -504,7 +526,7 @@ fn check_changes(
         return refuse(ErrorCode::InvalidRequest, message);
     }
     let Some(min_isr) = changes
-        .get(MIN_INSYNC_REPLICAS)
+        .get(MIN_ISR)
         .filter(|_| resource.kind == ConfigResource::BROKER && context.image.elr_enabled())
     else {
         return Ok(());

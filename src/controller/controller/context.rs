@@ -40,6 +40,8 @@ pub struct Context<'a> {
     pub scans: &'a mut HeartbeatScans,
     /// It is in the quorum's own records, not in the image.
     pub kraft_version: KRaftVersion,
+    /// The voters of the quorum, without this node.
+    pub other_voters: &'a [NodeId],
     pub rng: &'a mut Rng,
     pub(crate) first_values: FirstValues,
 }
@@ -70,7 +72,8 @@ pub struct Settings {
     /// The layers that do not change while the process runs.
     pub layers: Layers,
     pub num_partitions: i32,
-    pub default_replication_factor: i16,
+    /// `None` if `default.replication.factor` is not set.
+    pub default_replication_factor: Option<i16>,
     pub delete_topics: bool,
     /// How often partitions are given back to their preferred leaders. `None`: only on request.
     pub balance_interval: Option<Duration>,

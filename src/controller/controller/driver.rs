@@ -619,7 +619,8 @@ impl Controller {
                 Err(StartError::Quorum(error)) if error.is_disk_full() => {
                     self.env.clock().sleep(term::DISK_FULL_RETRY_INTERVAL).await;
                 }
-                begun => break begun,
+                Ok(()) => break term.follow_files(&self.env, &self.quorum, settings).await,
+                failed => break failed,
             }
         };
         info!(epoch = led.epoch.0, offset = self.committed.end().0, "controller is active");

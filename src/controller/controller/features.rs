@@ -22,6 +22,10 @@ pub const BACKUP: &str = "ottla.backup";
 pub(crate) const SCHEMAS: &str = "ottla.schemas";
 /// A broker that refuses the records of producers in a topic with `mirror.source` names this.
 pub(crate) const MIRROR: &str = "ottla.mirror";
+/// A broker that was started with `min.insync.replicas` names this, with that value as its highest level.
+pub(crate) const MIN_ISR_IN_FILE: &str = "ottla.min.insync.replicas";
+/// A controller names this if its node will register a broker, too.
+pub(crate) const ALSO_BROKER: &str = "ottla.also.broker";
 
 pub struct Feature {
     pub name: &'static str,
@@ -99,7 +103,15 @@ pub fn mirror() -> broker_registration_request::Feature {
     broker_registration_request::Feature { name: Text::new(MIRROR), ..schemas() }
 }
 
-/// The supported ranges, for ControllerRegistration.
+pub fn min_isr_in_file(min_isr: usize) -> broker_registration_request::Feature {
+    broker_registration_request::Feature {
+        name: Text::new(MIN_ISR_IN_FILE),
+        min_supported_version: 0,
+        max_supported_version: i16::try_from(min_isr).unwrap_or(i16::MAX),
+    }
+}
+
+/// The supported ranges, for the ControllerRegistration of a node that is only a controller.
 pub fn of_controller() -> Vec<controller_registration_request::Feature> {
     let feature = |feature: &Feature| controller_registration_request::Feature {
         name: Text::new(feature.name),
@@ -107,6 +119,14 @@ pub fn of_controller() -> Vec<controller_registration_request::Feature> {
         max_supported_version: feature.range.max,
     };
     FEATURES.iter().map(feature).collect()
+}
+
+pub fn also_broker() -> controller_registration_request::Feature {
+    controller_registration_request::Feature {
+        name: Text::new(ALSO_BROKER),
+        min_supported_version: 0,
+        max_supported_version: 1,
+    }
 }
 
 /// The features that clients miss while they are below the level of a new cluster, and what they bring.

@@ -10,6 +10,7 @@ use crate::controller::broker_heartbeat;
 use crate::controller::context::{Context, Rng, Settings};
 use crate::controller::features;
 use crate::controller::heartbeat_scans::HeartbeatScans;
+use crate::controller::min_isr;
 use crate::controller::mutation_quota::MutationQuota;
 use crate::controller::request::{ControllerRequest, ControllerResult};
 use crate::controller::sessions::{Heartbeat, Sessions};
@@ -60,6 +61,7 @@ pub struct TestController {
     index: TopicIndex,
     pub now: Instant,
     pub kraft_version: KRaftVersion,
+    pub other_voters: Vec<NodeId>,
 }
 
 impl TestController {
@@ -70,7 +72,7 @@ impl TestController {
             cluster_id: String::new(),
             layers: Layers::default(),
             num_partitions: 2,
-            default_replication_factor: 1,
+            default_replication_factor: Some(1),
             delete_topics: true,
             balance_interval: Some(Duration::from_secs(300)),
             idle_interval: Some(Duration::from_millis(500)),
@@ -81,8 +83,17 @@ impl TestController {
         let kraft_version = KRaftVersion { level: 1, obstacle: None };
         let scans = HeartbeatScans::default();
         let index = TopicIndex::default();
-        let mut controller =
-            TestController { image, settings, rng, sessions, scans, index, now, kraft_version };
+        let mut controller = TestController {
+            image,
+            settings,
+            rng,
+            sessions,
+            scans,
+            index,
+            now,
+            kraft_version,
+            other_voters: Vec::new(),
+        };
         for feature in features::FEATURES {
             let name = Text::new(feature.name);
             let record = FeatureLevelRecord { name, feature_level: feature.default_level };
@@ -209,6 +220,7 @@ impl TestController {
             mutations: &mut MutationQuota::with_window(Duration::from_secs(11)),
             scans: &mut self.scans,
             kraft_version: self.kraft_version.clone(),
+            other_voters: &self.other_voters,
             rng: &mut self.rng,
             first_values: super::context::FirstValues::default(),
         })
@@ -221,7 +233,13 @@ impl TestController {
         if let Some(heartbeat) = request.heartbeat() {
             self.sessions.on_heartbeat(&heartbeat, self.now);
         }
+        let before = self.image.clone();
         self.apply(&records);
+        if records.iter().any(min_isr::is_affected_by) {
+            let following =
+                self.with_context(|context| min_isr::follow_decision(context, &before, &records));
+            self.apply(&following);
+        }
         response
     }
 

@@ -17,16 +17,20 @@ use crate::config::alter::{self, Changes, ResourceType};
 use crate::config::layers::{Layers, Source};
 use crate::config::mirror::OF_MIRRORS;
 use crate::config::option::{Opt, find};
+use crate::config::replicas::{FACTOR, MIN_ISR, is_derived};
 use crate::config::schemas::OF_TOPICS;
 use crate::config::store::TIERED;
 use crate::config::stored::STORED_BY_TOPICS;
 use crate::config::topic::{TOPIC_OPTIONS, fallbacks};
 use crate::controller::api_error::ApiError;
 use crate::controller::context::Context;
+use crate::controller::min_isr::MinIsrRule;
 use crate::controller::partitions::{self, PartitionAssignment};
 use crate::controller::placement::SharedPlacer;
 use crate::controller::request::{self, ControllerError, ControllerRequest, ControllerResult};
+use crate::controller::{bootstrap, replication_factor};
 use crate::metadata::image::ConfigResource;
+use crate::metadata::record::MetadataVersion;
 use crate::metadata::topic::NAME_LEN_MAX;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::MetadataRecord;
@@ -68,11 +72,12 @@ impl ControllerRequest for CreateTopicsRequest {
         let mut records = Vec::new();
         let mut response = CreateTopicsResponse::default();
         let mut placer = SharedPlacer::default();
+        let rule = MinIsrRule::of(context);
         for (topic, repeated) in distinct_topics(&self.topics) {
             let created = if repeated {
                 Err(ApiError::new(ErrorCode::InvalidRequest, "Duplicate topic name."))
             } else {
-                create_one(context, topic, &mut placer)
+                create_one(context, topic, &mut placer, rule)
             };
             let result = match created {
                 Ok((topic_records, result)) => {
@@ -83,11 +88,11 @@ impl ControllerRequest for CreateTopicsRequest {
             };
             response.topics.push(result);
         }
-        if records.len() > BATCH_RECORDS_MAX {
+        let Some(mut records) = as_one_change(context, records) else {
             let message = "Unable to perform excessively large batch operation.";
             let error = ApiError::new(ErrorCode::PolicyViolation, message);
             return ControllerResult::new(vec![], same_error_for_all(self, &error));
-        }
+        };
         if self.validate_only {
             records.clear();
         }
@@ -98,6 +103,27 @@ impl ControllerRequest for CreateTopicsRequest {
     fn error_response(&self, error: &ControllerError) -> CreateTopicsResponse {
         same_error_for_all(self, &ApiError::from_controller(error))
     }
+}
+
+/// `None` if the request has too many records. The options that the controller has derived do not
+/// count against it, where a transaction can hold them.
+fn as_one_change(
+    context: &Context<'_>,
+    records: Vec<MetadataRecord>,
+) -> Option<Vec<MetadataRecord>> {
+    if records.len() <= BATCH_RECORDS_MAX {
+        return Some(records);
+    }
+
+    let is_requested = |record: &&MetadataRecord| match record {
+        MetadataRecord::Config(ConfigRecord { name, value: Some(value), .. }) => {
+            !is_derived(name, value)
+        }
+        _ => true,
+    };
+    let fits = records.iter().filter(is_requested).count() <= BATCH_RECORDS_MAX
+        && MetadataVersion::of(context.image).has_transactions();
+    fits.then(|| bootstrap::in_transaction("Created topics", records))
 }
 
 fn same_error_for_all(request: &CreateTopicsRequest, error: &ApiError) -> CreateTopicsResponse {
@@ -165,6 +191,7 @@ fn create_one(
     context: &mut Context<'_>,
     topic: &CreatableTopic,
     placer: &mut SharedPlacer,
+    rule: MinIsrRule,
 ) -> Result<Created, ApiError> {
     if &*topic.name == METADATA_TOPIC {
         let message = format!("Creation of internal topic {METADATA_TOPIC} is prohibited.");
@@ -184,12 +211,17 @@ fn create_one(
         let message = format!("Topic '{}' collides with existing topic: {existing}", topic.name);
         return Err(ApiError::new(ErrorCode::InvalidTopicException, message));
     }
-    let overrides = check_configs(topic, context.layers)?;
+    let mut overrides = check_configs(topic, context.layers)?;
     super::configs::check_may_tier(context.image, &topic.name, overrides.get(TIERED))?;
     let assignments = assign(context, topic, placer)?;
     super::schemas::check_options(context.image, &topic.name, assignments.len(), &overrides)?;
     super::mirrors::check_new_topic(context.image, &topic.name, &overrides)?;
     context.admit_mutations(assignments.len())?;
+
+    let replication_factor = assignments.first().map_or(0, |first| first.replicas.len());
+    if let Some(derived) = rule.derive(replication_factor) {
+        overrides.entry(MIN_ISR.to_owned()).or_insert_with(|| derived.to_owned());
+    }
 
     let id = TopicId::random(|| context.rng.next_u64());
     let mut records: Vec<MetadataRecord> = Vec::with_capacity(1 + assignments.len());
@@ -203,7 +235,6 @@ fn create_one(
         };
         records.push(record.into());
     }
-    let replication_factor = assignments.first().map_or(0, |first| first.replicas.len());
     for (index, assignment) in (0..).zip(&assignments) {
         records.push(partitions::new_record(context, id, index, assignment).into());
     }
@@ -272,12 +303,31 @@ fn assign(
         count => count,
     };
     let replication_factor = match topic.replication_factor {
-        -1 => settings.default_replication_factor,
+        -1 => default_factor(context)?,
         factor => factor,
     };
     let placer = placer.for_next_topic(context);
     let place = |_| partitions::place_replicas(placer, context.image, replication_factor);
     (0..count).map(place).collect()
+}
+
+/// A topic waits for the brokers that have never started, because it would keep too few replicas.
+fn default_factor(context: &Context<'_>) -> Result<i16, ApiError> {
+    if let Some(chosen) = context.settings.default_replication_factor {
+        return Ok(chosen);
+    }
+
+    let wanted =
+        replication_factor::by_default(context.image, context.other_voters, context.layers);
+    let registered = context.image.brokers.len();
+    if registered < wanted {
+        let message = format!(
+            "A new topic gets {wanted} replica(s), and only {registered} broker(s) have registered. \
+             Start the other nodes of the cluster, or set {FACTOR} on the controllers."
+        );
+        return Err(ApiError::new(ErrorCode::InvalidReplicationFactor, message));
+    }
+    Ok(wanted as i16)
 }
 
 fn validate_manual_assignments(
@@ -333,6 +383,9 @@ fn effective_configs(
     options.cold_sort_by_key(|option| option.name);
     let entry = |option: &'static Opt| {
         let (source, value) = match overrides.get(option.name) {
+            Some(value) if is_derived(option.name, value) => {
+                (Source::Default, option.check(value).ok())
+            }
             Some(value) => (Source::Topic, Some(value.clone())),
             None => inherited(option, layers),
         };

@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::config::replicas::MIN_ISR;
 use crate::controller::api_error::ApiError;
-use crate::controller::configs::MIN_INSYNC_REPLICAS;
 use crate::controller::context::Context;
 use crate::controller::features::{ELR_VERSION, FEATURES, KRAFT_VERSION};
 use crate::controller::request::{self, ControllerError, ControllerRequest, ControllerResult};
@@ -212,7 +212,7 @@ fn one_min_insync_replicas(context: &Context<'_>) -> Vec<MetadataRecord> {
         let record = ConfigRecord {
             resource_type: resource.kind,
             resource_name: Text::new(&resource.name),
-            name: Text::new(MIN_INSYNC_REPLICAS),
+            name: Text::new(MIN_ISR),
             value: value.map(Text::new),
         };
         MetadataRecord::from(record)
@@ -220,12 +220,12 @@ fn one_min_insync_replicas(context: &Context<'_>) -> Vec<MetadataRecord> {
     let all = ConfigResource::all_brokers();
     let configured: BTreeMap<_, _> = context.image.configs.iter().cold_collect();
     let is_set = |resource: &ConfigResource| {
-        configured.get(resource).is_some_and(|it| it.contains_key(MIN_INSYNC_REPLICAS))
+        configured.get(resource).is_some_and(|it| it.contains_key(MIN_ISR))
     };
     let brokers = configured.keys().filter(|it| it.kind == ConfigResource::BROKER && ***it != all);
     let mut records: Vec<_> = brokers.filter(|it| is_set(it)).map(|it| record(it, None)).collect();
     if !is_set(&all) {
-        let value = context.settings.layers.startup(MIN_INSYNC_REPLICAS);
+        let value = context.settings.layers.startup(MIN_ISR);
         let value = value.map_or("1", |setting| setting.value.as_str());
         records.push(record(&all, Some(value)));
     }

@@ -123,7 +123,7 @@ impl ClusterBuilder {
         let reserve = |id| Ok((id, ReservedPort::new()?, ReservedPort::new()?));
         let ports: Vec<_> = (1..=nodes).map(reserve).collect::<Result<_, Error>>()?;
         let voters = ports.iter().map(|(id, _, controller)| format!("{id}@{}", controller.address));
-        let shared = shared_options(nodes, Vec::from_iter(voters).join(","));
+        let shared = shared_options(Vec::from_iter(voters).join(","));
         let mut cluster = Cluster { nodes: vec![], behind_proxies: vec![] };
         for (id, clients, controller) in ports {
             let mut listeners =
@@ -227,22 +227,11 @@ impl Drop for Cluster {
     }
 }
 
-fn shared_options(nodes: usize, voters: String) -> Vec<(&'static str, String)> {
-    // With three replicas, one node may fail, and each write still has two copies.
-    let replicas = nodes.min(3);
-    let in_sync = if replicas == 3 { 2 } else { 1 };
+fn shared_options(voters: String) -> Vec<(&'static str, String)> {
     vec![
         ("process.roles", "broker,controller".to_owned()),
         ("controller.listener.names", "CONTROLLER".to_owned()),
         ("controller.quorum.voters", voters),
-        ("default.replication.factor", replicas.to_string()),
-        ("min.insync.replicas", in_sync.to_string()),
-        ("offsets.topic.replication.factor", replicas.to_string()),
-        ("transaction.state.log.replication.factor", replicas.to_string()),
-        ("transaction.state.log.min.isr", in_sync.to_string()),
-        ("share.coordinator.state.topic.replication.factor", replicas.to_string()),
-        ("share.coordinator.state.topic.min.isr", in_sync.to_string()),
-        (crate::config::schemas::REPLICATION_FACTOR, replicas.to_string()),
     ]
 }
 

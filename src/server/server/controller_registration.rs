@@ -18,6 +18,7 @@ use crate::types::IncarnationId;
 pub(super) struct ControllerRegistration {
     pub incarnation_id: IncarnationId,
     pub endpoints: Vec<Endpoint>,
+    pub is_also_broker: bool,
 }
 
 impl ControllerRegistration {
@@ -62,6 +63,7 @@ impl ControllerRegistration {
             broker.node(),
             self.incarnation_id,
             &self.endpoints,
+            self.is_also_broker,
         )
         .await
     }

@@ -28,6 +28,7 @@ use crate::config::builder::{ExpectedCluster, StartupConfig};
 use crate::config::layers::Layers;
 use crate::config::listener::{self, ListenerRole, Listeners};
 use crate::config::quorum::Membership;
+use crate::config::replicas::{FACTOR, MIN_ISR};
 use crate::controller::context::Settings;
 use crate::controller::driver::{self, Controller, Started};
 use crate::controller::features;
@@ -367,7 +368,7 @@ async fn start_on(
     let metadata = disks.get(Path::new(config.metadata_dir())).clone();
     let id = NodeId(config.node_id);
     let incarnation_id = IncarnationId::random(|| env.random_u64());
-    let registration = registration_request(&config, &disks, incarnation_id, &endpoints);
+    let registration = registration_request(&config, &layers, &disks, incarnation_id, &endpoints);
     let ready = Ready::new(&disks, &bound, &endpoints);
     let controllers = advertised(&listeners, &listeners.advertised_controllers, &bound);
     let own = (&controllers[..], listeners.is_controller_guessed());
@@ -403,7 +404,11 @@ async fn start_on(
     if membership.is_controller {
         let endpoints =
             quorum.own_endpoints().iter().map(|at| registered(&listeners, at)).collect();
-        let registration = ControllerRegistration { incarnation_id, endpoints };
+        let registration = ControllerRegistration {
+            incarnation_id,
+            endpoints,
+            is_also_broker: membership.is_broker,
+        };
         registration.begin(&broker, &mut updates, &published).await?;
     }
     if membership.is_broker {
@@ -618,6 +623,7 @@ async fn bind_all(env: &DynEnv, listeners: &Listeners) -> Result<Vec<BoundListen
 
 fn registration_request(
     config: &BrokerConfig,
+    layers: &Layers,
     disks: &LogDirectories,
     incarnation_id: IncarnationId,
     endpoints: &[Endpoint],
@@ -630,6 +636,7 @@ fn registration_request(
         features: features::of_broker()
             .into_iter()
             .chain([features::schemas(), features::mirror()])
+            .chain(layers.chosen_replicas(MIN_ISR).map(features::min_isr_in_file))
             .chain(config.object_store_url.as_ref().map(|_| features::object_store()))
             .chain(config.object_store_url.as_ref().map(|_| features::backup(config.backup_enable)))
             .collect(),
@@ -723,7 +730,9 @@ pub(super) fn controller_options(
             cluster_id: disks.cluster_id().to_owned(),
             layers: layers.clone(),
             num_partitions: config.num_partitions,
-            default_replication_factor: config.default_replication_factor as i16,
+            default_replication_factor: layers
+                .startup(FACTOR)
+                .map(|_| config.default_replication_factor as i16),
             delete_topics: config.delete_topic_enable,
             balance_interval: config.auto_leader_rebalance_enable.then(|| {
                 Duration::from_secs(config.leader_imbalance_check_interval_seconds.max(1) as u64)

@@ -5,16 +5,18 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
 use ottla_admin::cluster::{Partition, PartitionId};
+use ottla_admin::health::replicas::SparseTopics;
 use ottla_admin::reassignment::file::{self, Assignment};
 use ottla_admin::reassignment::layout::{self, Balanced, Layout};
 use ottla_admin::words::plural;
 use ottla_base::types::cold::ColdCollect;
+use ottla_protocol::error::ErrorCode;
 
 use super::reassignments::Pace;
 use crate::failure::Failure;
 use crate::partitions::{self, Selection, selection};
 use crate::plan_file;
-use crate::refusal::{NOT_FOUND, OrFail};
+use crate::refusal::{NOT_FOUND, OrFail, refused};
 use crate::session::Session;
 
 const WHAT: &str = "no replica moved";
@@ -44,7 +46,8 @@ pub struct Drain {
 #[command(group = ArgGroup::new("target").required(true).multiple(true))]
 pub struct Reassign {
     /// The partitions to move
-    #[arg(required_unless_present = "file", value_name = "TOPIC[:N,...]", value_parser = selection)]
+    #[arg(required_unless_present_any = ["file", "add_replicas"])]
+    #[arg(value_name = "TOPIC[:N,...]", value_parser = selection)]
     topics: Vec<Selection>,
     /// Their new brokers; the first is the preferred leader
     #[arg(long, value_name = "NODE,...", value_delimiter = ',', group = "target")]
@@ -60,6 +63,10 @@ pub struct Reassign {
     #[arg(short, long, value_name = "FILE", alias = "reassignment-json-file", group = "target")]
     #[arg(conflicts_with_all = ["topics", "replicas", "log_dir", "replication_factor"])]
     file: Option<PathBuf>,
+    /// Add the replicas that `ottla cluster health` misses, as after a cluster has grown
+    #[arg(long, group = "target")]
+    #[arg(conflicts_with_all = ["topics", "replicas", "log_dir", "replication_factor", "file"])]
+    add_replicas: bool,
     /// Do not ask before the number of replicas is lowered
     #[arg(short, long)]
     yes: bool,
@@ -82,6 +89,21 @@ fn directory(text: &str) -> Result<Directory, &'static str> {
 async fn ids(session: &Session, topics: &[Selection]) -> Result<BTreeSet<PartitionId>, Failure> {
     let selected = partitions::selected(&session.admin, topics, WHAT).await?;
     Ok(selected.iter().map(Partition::id).cold_collect())
+}
+
+/// Fails if the user could give only some of the topics their replicas.
+async fn sparse_topics(session: &Session, layout: &Layout) -> Result<SparseTopics, Failure> {
+    let topics = SparseTopics::list(&session.admin, &layout.survey).await.or_fail(WHAT)?;
+    match topics.hidden_lacking() {
+        0 => Ok(topics),
+        hidden => {
+            let why = format!(
+                "the user needs Describe on {} with too few replicas",
+                plural(hidden, "further topic")
+            );
+            Err(refused(WHAT, ErrorCode::TopicAuthorizationFailed, Some(&why.into())))
+        }
+    }
 }
 
 impl Balance {
@@ -115,6 +137,7 @@ impl Reassign {
         let layout = Layout::read(&session.admin).await.or_fail(WHAT)?;
 
         let plan = match (saved, self.replication_factor) {
+            _ if self.add_replicas => layout.add_replicas(&sparse_topics(session, &layout).await?),
             (Some(saved), _) => layout.assign(&saved),
             (None, Some(count)) => layout.resize(&selected, count.into()),
             (None, None) => layout.assign(&self.assignments(&layout, &selected)?),

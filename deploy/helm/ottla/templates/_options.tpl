@@ -30,15 +30,6 @@
 
 {{/* The options that `config` may override. */}}
 {{- define "ottla.defaultOptions" }}
-{{- $replicas := min 3 (int .Values.brokers) }}
-{{- $inSync := ternary 2 1 (eq $replicas 3) }}
-default.replication.factor: {{ $replicas }}
-offsets.topic.replication.factor: {{ $replicas }}
-transaction.state.log.replication.factor: {{ $replicas }}
-share.coordinator.state.topic.replication.factor: {{ $replicas }}
-min.insync.replicas: {{ $inSync }}
-transaction.state.log.min.isr: {{ $inSync }}
-share.coordinator.state.topic.min.isr: {{ $inSync }}
 {{- if .Values.security.enabled }}
 sasl.enabled.mechanisms: SCRAM-SHA-512,SCRAM-SHA-256
 {{- end }}

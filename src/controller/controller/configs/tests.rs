@@ -211,9 +211,9 @@ fn a_change_of_durability_begins_leader_epochs_where_there_are_followers() {
 #[test]
 fn no_record_clears_eligible_replicas_where_there_are_none() {
     let mut controller = controller();
-    controller.configure("a", MIN_INSYNC_REPLICAS, "2");
+    controller.configure("a", MIN_ISR, "2");
     let before = controller.image.provenance.end;
-    alter(&mut controller, &[(TOPIC, "a", &[(MIN_INSYNC_REPLICAS, SET, Some("1"))])]);
+    alter(&mut controller, &[(TOPIC, "a", &[(MIN_ISR, SET, Some("1"))])]);
     assert_eq!(controller.image.provenance.end.0, before.0 + 1);
 }
 
@@ -223,7 +223,7 @@ fn a_leader_that_knows_an_older_minimum_of_in_sync_replicas_has_an_older_partiti
     controller.create("a", &[&[1, 2]]);
     controller.create("b", &[&[2, 1]]);
     let mut epochs_after = |kind, resource| {
-        alter(&mut controller, &[(kind, resource, &[(MIN_INSYNC_REPLICAS, SET, Some("2"))])]);
+        alter(&mut controller, &[(kind, resource, &[(MIN_ISR, SET, Some("2"))])]);
         let partitions = ["a", "b"].map(|topic| controller.partition(topic, 0).clone());
         partitions.map(|partition| (partition.leader_epoch.0, partition.partition_epoch))
     };
@@ -246,7 +246,7 @@ fn a_partition_without_a_leader_keeps_its_candidates_when_the_minimum_changes() 
     };
     controller.apply(&[waiting.into()]);
     for (kind, resource) in [(TOPIC, "a"), (BROKER, "")] {
-        alter(&mut controller, &[(kind, resource, &[(MIN_INSYNC_REPLICAS, SET, Some("2"))])]);
+        alter(&mut controller, &[(kind, resource, &[(MIN_ISR, SET, Some("2"))])]);
         let partition = controller.partition("a", 0);
         assert_eq!((partition.elr, partition.last_known_elr), (vec![NodeId(2)], vec![NodeId(1)]));
     }
@@ -293,7 +293,7 @@ fn a_change_of_a_topics_minimum_looks_at_no_other_topic() {
     let steps_beside = |others: usize| {
         let mut controller = controller();
         (0..others).for_each(|n| controller.create(&format!("other-{n}"), &[&[1]]));
-        let change = [(MIN_INSYNC_REPLICAS, SET, Some("2"))];
+        let change = [(MIN_ISR, SET, Some("2"))];
 
         let mut results = Vec::new();
         let steps = steps::measure(|| results = alter(&mut controller, &[(TOPIC, "a", &change)]));

@@ -19,6 +19,7 @@ use crate::controller::broker_heartbeat::{self, Suspect};
 use crate::controller::context::{Context, FirstValues, Rng, Settings};
 use crate::controller::driver::StartError;
 use crate::controller::heartbeat_scans::HeartbeatScans;
+use crate::controller::min_isr;
 use crate::controller::mutation_quota::{MutationQuota, OverQuota};
 use crate::controller::periodic::PeriodicTasks;
 use crate::controller::request::{ControllerError, ControllerResult, Operation, Requester};
@@ -58,6 +59,8 @@ pub struct Term {
     mutations: MutationQuota,
     scans: HeartbeatScans,
     index: TopicIndex,
+    /// The other voters of the quorum, as of the last request.
+    other_voters: Vec<NodeId>,
     authorizer: Arc<Authorizer>,
     /// Decisions that are not committed yet, oldest first.
     pending: VecDeque<PendingBatch>,
@@ -106,6 +109,7 @@ impl Term {
             mutations: MutationQuota::new(&settings.layers),
             scans: HeartbeatScans::default(),
             index: TopicIndex::default(),
+            other_voters: Vec::new(),
             pending: VecDeque::new(),
             authorizer,
         }
@@ -261,6 +265,7 @@ impl Term {
             mutations: &mut self.mutations,
             scans: &mut self.scans,
             kraft_version,
+            other_voters: &self.other_voters,
             rng: &mut self.rng,
             first_values: self.first_values,
         };
@@ -296,6 +301,7 @@ impl Term {
             return Ok(());
         }
         let caller = requester.as_ref().map(|it| &*it.caller);
+        self.other_voters = quorum.other_voters().iter().map(|voter| voter.id).collect();
         self.mutations.begin(requester.as_ref().map_or(OverQuota::Refuse, |it| it.over_quota));
         let mut context = self.context(settings, env.clock(), quorum.kraft_version());
         (context.caller, context.access) = (caller, access);
@@ -379,10 +385,52 @@ impl Term {
         self.append_for(None, (env, quorum, settings), records).await
     }
 
+    /// Stores the `min.insync.replicas` of the nodes' files, which may have changed while another
+    /// controller was active.
+    pub async fn follow_files(
+        &mut self,
+        env: &DynEnv,
+        quorum: &Quorum,
+        settings: &Settings,
+    ) -> Result<(), StartError> {
+        let context = self.context(settings, env.clock(), quorum.kraft_version());
+        let records = min_isr::follow_choice(&context);
+        match self.append_all(env, quorum, settings, &records).await {
+            // A full disk must not keep the controller from deleting topics. The next registration of a
+            // broker brings the same records.
+            Err(StartError::Quorum(error)) if error.is_disk_full() => Ok(()),
+            done => done,
+        }
+    }
+
+    /// Appends a decision, and the changes of `min.insync.replicas` that follow from it. If the disk is
+    /// full at the first batch, nothing has changed, and this returns the error.
+    async fn append_for(
+        &mut self,
+        caller: Option<&Caller>,
+        (env, quorum, settings): (&DynEnv, &Quorum, &Settings),
+        records: &[MetadataRecord],
+    ) -> Result<(), StartError> {
+        let before = records.iter().any(min_isr::is_affected_by).then(|| self.replay.clone());
+        self.append_batches(caller, (env, quorum, settings), records).await?;
+        let Some(before) = before else { return Ok(()) };
+
+        let context = self.context(settings, env.clock(), quorum.kraft_version());
+        let following = min_isr::follow_decision(&context, before.image(), records);
+        loop {
+            match self.append_batches(None, (env, quorum, settings), &following).await {
+                Err(StartError::Quorum(error)) if error.is_disk_full() => {
+                    env.clock().sleep(DISK_FULL_RETRY_INTERVAL).await;
+                }
+                done => return done,
+            }
+        }
+    }
+
     /// Appends the records in batches of bounded size. If the disk is full at the first batch, nothing has
     /// changed, and this returns the error. If it is full at a later one, this waits for space, because
     /// half a decision is not allowed.
-    async fn append_for(
+    async fn append_batches(
         &mut self,
         caller: Option<&Caller>,
         (env, quorum, settings): (&DynEnv, &Quorum, &Settings),

@@ -130,14 +130,14 @@ fn eligible_leader_replicas_need_one_min_insync_replicas() {
     let own = ConfigRecord {
         resource_type: ConfigResource::BROKER,
         resource_name: Text::new("1"),
-        name: Text::new(MIN_INSYNC_REPLICAS),
+        name: Text::new(MIN_ISR),
         value: Some(Text::new("2")),
     };
     controller.apply(&[own.into()]);
     assert_eq!(update(&mut controller, &[(ELR_VERSION, 1, 1)]).0, 0);
     assert!(controller.image.config(&ConfigResource::broker(controller.settings.node)).is_empty());
     let all = controller.image.config(&ConfigResource::all_brokers());
-    assert_eq!(all.get(MIN_INSYNC_REPLICAS).map(|value| &**value), Some("1"));
+    assert_eq!(all.get(MIN_ISR).map(|value| &**value), Some("1"));
     controller.image.features.insert(METADATA_VERSION.into(), 22);
     let (_, message) = update(&mut controller, &[(ELR_VERSION, 1, 1)]);
     assert!(message.ends_with("because it depends on metadata.version level 23"), "{message}");

@@ -7,12 +7,16 @@ use serde::Serialize;
 use siphasher::sip128::SipHasher;
 
 use crate::config::broker::BrokerConfig;
+use crate::config::layers::Layers;
 use crate::config::mirror;
+use crate::config::replicas::MIN_ISR;
 use crate::config::store::{
     CLUSTER_FACTS, RESTORE_ID, RESTORE_PRODUCER_ID_MIN, RESTORE_SOURCES, RETENTION_PAUSED,
     STORE_ID, TIERED,
 };
 use crate::controller::features;
+use crate::controller::min_isr::MinIsrRule;
+use crate::controller::replication_factor::{self, FewReplicas};
 use crate::metadata::backup_options::RESTORE_EPOCH_JUMP;
 use crate::metadata::image::{BrokerRegistration, ConfigOverrides, ConfigResource, MetadataImage};
 use crate::metadata::image_writer;
@@ -121,15 +125,17 @@ impl RestoreLayout {
             // A single topic gets markers for its open transactions, at offsets of a mirror's source.
             let mut overrides = old.stored_config(&ConfigResource::topic(&topic.name)).clone();
             overrides.retain(|option, _| only.is_none() || **option != *mirror::SOURCE);
-            layout.configure(ConfigResource::topic(&name), &overrides, change);
+            let replicas_min = replicas_min(old, topic, brokers.len());
             let mut new = Topic { id: topic.id, name, partitions: Default::default() };
             for (&index, partition) in topic.partitions.iter() {
-                new.set_partition(
-                    index,
-                    place(partition, brokers, placed, old.brokers.keys().eq(brokers)),
-                );
+                let are_old = old.brokers.keys().eq(brokers);
+                new.set_partition(index, place(partition, brokers, placed, are_old, replicas_min));
                 placed += 1;
             }
+            if new.replication_factor() != topic.replication_factor() {
+                derive_min_isr(&mut overrides, &new, old, brokers.len());
+            }
+            layout.configure(ConfigResource::topic(&new.name), &overrides, change);
             layout.image.topics.insert(new.id, Arc::new(new));
         }
         layout
@@ -228,14 +234,39 @@ fn awaited_broker(id: NodeId) -> BrokerRegistration {
     }
 }
 
+/// A topic gets more replicas than it had if only the size of the old cluster kept them low. No
+/// option has a say, because all nodes must come to the same layout.
+fn replicas_min(old: &MetadataImage, topic: &Topic, brokers: usize) -> usize {
+    match replication_factor::few_replicas(old, topic, brokers, &Layers::default()) {
+        Some(FewReplicas::Unintended { wanted }) if brokers > old.brokers.len() => wanted,
+        _ => 1,
+    }
+}
+
+/// Gives a topic whose replication factor has changed the value that a controller would derive.
+/// The new controller removes it again if the nodes' files have one.
+fn derive_min_isr(
+    options: &mut ConfigOverrides,
+    topic: &Topic,
+    old: &MetadataImage,
+    brokers: usize,
+) {
+    let stored = options.remove(MIN_ISR);
+    let rule = MinIsrRule { brokers, ..MinIsrRule::of_stored(old) };
+    let value = rule.after_resize(&topic.name, stored.as_deref(), topic.replication_factor());
+    options.extend(value.map(|value| (MIN_ISR.into(), value.into())));
+}
+
 /// A cluster with the old brokers keeps their places, and so their racks.
 fn place(
     old: &PartitionRegistration,
     brokers: &BTreeSet<NodeId>,
     number: usize,
     are_old: bool,
+    replicas_min: usize,
 ) -> PartitionRegistration {
-    let count = (old.replicas.len() - old.removing_replicas.len()).clamp(1, brokers.len());
+    let count =
+        (old.replicas.len() - old.removing_replicas.len()).clamp(replicas_min, brokers.len());
     let replicas: Vec<NodeId> = match are_old && old.replicas.iter().all(|id| brokers.contains(id))
     {
         true => old.replicas[..count].to_vec(),

@@ -11,8 +11,11 @@ use crate::admin::topics::{Creation, NewTopic};
 use crate::client::producer::batch::Outcome;
 use crate::client::producer::{Producer, ProducerOptions};
 use crate::client::{CallError, Client, Topic, check_error_code};
+use crate::config::layers::Layers;
+use crate::config::replicas::{FULL_FACTOR, is_derived};
 use crate::config::schemas::OF_TOPICS;
 use crate::config::store::TIERED;
+use crate::controller::replication_factor::{FewReplicas, few_replicas};
 use crate::env::Env;
 use crate::metadata::image::ConfigResource;
 use crate::protocol::error::ErrorCode;
@@ -77,6 +80,7 @@ impl<'a> TopicCopy<'a> {
     }
 
     /// Creates the new topic with the stored replicas and tiers, as far as this cluster can have them.
+    /// If nobody has chosen the few replicas that the topic had, it gets those of any new topic.
     pub async fn create<E: Env>(
         &self,
         client: &mut Client<E>,
@@ -109,9 +113,11 @@ impl<'a> TopicCopy<'a> {
             ..NewTopic::default()
         };
 
+        let few = few_replicas(&self.reader.image, stored, FULL_FACTOR, &Layers::default());
+        let keeps_replicas = !matches!(few, Some(FewReplicas::Unintended { .. }));
         let mut possible = replicas;
         loop {
-            topic.replication_factor = Some(possible);
+            topic.replication_factor = keeps_replicas.then_some(possible);
             let request = Creation::within_ms(timeout_ms).request(slice::from_ref(&topic));
 
             // The client that will write asks, because only its broker is sure to know the topic then.
@@ -121,7 +127,9 @@ impl<'a> TopicCopy<'a> {
                 Some(ErrorCode::InvalidConfig) if topic.options.contains_key(TIERED) => {
                     topic.options.remove(TIERED);
                 }
-                Some(ErrorCode::InvalidReplicationFactor) if possible > 1 => possible -= 1,
+                Some(ErrorCode::InvalidReplicationFactor) if keeps_replicas && possible > 1 => {
+                    possible -= 1
+                }
                 _ => break check_error_code(code)?,
             }
         }
@@ -173,7 +181,9 @@ impl<'a> TopicCopy<'a> {
         let overrides = self.reader.image.config(&ConfigResource::topic(self.stored_name)).iter();
         let mut options: BTreeMap<_, _> = overrides
             .map(|(name, value)| (&**name, &**value))
-            .filter(|(name, _)| !name.ends_with(".throttled.replicas"))
+            .filter(|(name, value)| {
+                !name.ends_with(".throttled.replicas") && !is_derived(name, value)
+            })
             .chain(OPTIONS)
             .map(|(name, value)| (name, value.to_owned()))
             .cold_collect();
