@@ -4,16 +4,13 @@ from cells import Cell
 from trial import Outcome
 
 CLIENTS = ("acks=all", "acks=1", "group")
-# A change of the leader may cost acks=1 the records of a moment. These are those of five seconds.
-LOST_WITH_ONE_ACK_MAX = 40
 
 TABLE_HEAD = """| Fault | Place | Cluster | Ottla: pause s | lost | health | Kafka: pause s | lost | health |
 |---|---|---|---|---|---|---|---|---|"""
 
 
 def losses(cell: Cell, outcome: Outcome) -> list[str]:
-    lost = outcome.lost["acks=all"]
-    return [f"{cell.name}: {lost} records with acks=all are lost"] if lost else []
+    return [f"{cell.name}: {lost} records with {acks} are lost" for acks, lost in outcome.lost.items() if lost]
 
 
 def delays(cell: Cell, outcome: Outcome) -> list[str]:
@@ -24,15 +21,13 @@ def delays(cell: Cell, outcome: Outcome) -> list[str]:
         stalled -= set(CLIENTS)
     if cell.fault.name == "syncs-slow" and cell.replicas == 2:
         # The last follower stays in the ISR, so each commit takes seconds.
-        stalled -= {"acks=all", "group", "probe"}
+        stalled -= {*CLIENTS, "probe"}
     if cell.off and cell.off.option == "log.dir.impaired.ms" and cell.fault.is_of_disk:
         # The operator has asked that a leader on a sick disk stays.
         stalled -= {*CLIENTS, "probe"}
 
     found = [f"{client} stands still" for client in sorted(stalled)]
     found += [f"the health check passes while {trouble}" for trouble in outcome.unreported]
-    if outcome.lost["acks=1"] > LOST_WITH_ONE_ACK_MAX:
-        found.append(f"{outcome.lost['acks=1']} records with acks=1 are lost")
     return [f"{cell.name}: {finding}" for finding in found]
 
 

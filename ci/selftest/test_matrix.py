@@ -13,7 +13,7 @@ import cells
 import findings
 from trial import Outcome
 
-HARMLESS = Outcome(14, {}, [], {}, {"acks=all": 0, "acks=1": 1}, [], [])
+HARMLESS = Outcome(14, {}, [], {}, {"acks=all": 0, "acks=1": 0}, [], [])
 
 
 def pairs(some):
@@ -37,7 +37,7 @@ def test_each_option_that_0_turns_off_has_a_cell():
     [
         ({}, 0, 0),
         ({"lost": {"acks=all": 1, "acks=1": 0}}, 1, 0),
-        ({"lost": {"acks=all": 0, "acks=1": 300}}, 0, 1),
+        ({"lost": {"acks=all": 0, "acks=1": 1}}, 1, 0),
         ({"stalled": ["group"]}, 0, 1),
         ({"unreported": ["writes stall"]}, 0, 1),
     ],

@@ -4,9 +4,10 @@
 //! of any broker that speaks the protocol. Each takes time in proportion to the history, but for
 //! sorting; only the order of administrators' requests has to be searched for.
 //!
-//! In a cluster or a relaxed topic, a power loss (but not kill -9) may remove records with acks=1,
-//! unless a consumer has read them. If such a batch may have been sent twice, its offset sets no
-//! order for other batches: a later copy may have landed there. With acks=0, only the order and the
+//! Where a leader answers acks=1 before the commit, as Kafka's always do, a power loss or an
+//! election may remove such records, unless a consumer has read them. If such a batch may have been
+//! sent twice, its offset sets no order for other batches: a later copy may have landed there. A run
+//! without such an answer is judged as if acks=1 were acks=all. With acks=0, only the order and the
 //! integrity of the records are guaranteed. A batch of a producer without idempotence may be stored
 //! as often as it was sent, but not more. If records were deleted, the broker may forget their
 //! producer. Then a repeated batch after a restart is a new one.
@@ -25,7 +26,7 @@ use self::history_index::{BatchOutcome, HistoryIndex};
 use super::Violation;
 use super::cases::Cases;
 use super::causes::Causes;
-use ottla_sim_world::history::Entry;
+use ottla_sim_world::history::{Entry, HistoryEvent};
 
 mod admin;
 mod deletions;
@@ -40,6 +41,15 @@ mod producers;
 mod records;
 mod times;
 mod transactions;
+
+/// Takes all excuses away from the batches with acks=1.
+pub fn hold_acks_1_to_acks_all(entries: &mut [Entry]) {
+    for entry in entries {
+        if let HistoryEvent::Produce { acks: acks @ 1, .. } = &mut entry.what {
+            *acks = -1;
+        }
+    }
+}
 
 /// What was true around the history and is not in it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

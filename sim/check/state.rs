@@ -53,6 +53,7 @@ mod compacted_logs;
 mod contents;
 mod damaged_replicas;
 mod deleted_records;
+mod early_answers;
 mod epochs;
 mod expected_producers;
 mod expired_fetches;
@@ -123,6 +124,7 @@ struct State {
     voters: BTreeSet<usize>,
     /// Records that producers were told are taken.
     acknowledged: i64,
+    has_answered_early: bool,
     /// What befell the cluster, and how often.
     reached: BTreeMap<Milestone, u64>,
     /// The same by the last event, for the faults that wait.
@@ -516,8 +518,9 @@ impl State {
             Event::Acknowledged { base, end, acks, .. } => {
                 replica.on_acknowledged(*end, *acks)?;
                 self.acknowledged += end.0 - base.0;
-                if *acks == -1 {
-                    self.check_acknowledged(log, *end)?;
+                match acks {
+                    -1 => self.check_acknowledged(log, *end)?,
+                    _ => self.on_early_answer(log, *end)?,
                 }
             }
             Event::RecordsDeleted { start, .. } => self.check_deletion(log, *start)?,

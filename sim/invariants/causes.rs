@@ -28,7 +28,8 @@
 //! - **An administrator's request is retried**. Excused: A change that takes effect twice, or finds
 //!   itself. Cause: Meanwhile this node lost a connection, or the controller changed.
 //! - **`acks=0`, or `acks=1`**. Excused: A lost batch with acks=1 that nobody saw committed. Cause:
-//!   A term ended, or a node of the cluster lost its power or a sync in the run.
+//!   A leader with relaxed syncs or too few replicas has answered early in the run. And a term
+//!   ended, or a node of the cluster lost its power or a sync in the run.
 //! - **`flush.messages` above 1**. Excused: A lost batch that was not synced. Cause: A power loss
 //!   or a failed sync in the run.
 //! - **`flush.messages` above 1**. Excused: A last copy that is removed. Cause: The same, and the

@@ -392,6 +392,13 @@ impl Drills {
         Ok(partitions.next().ok_or("no partition")?)
     }
 
+    /// Leaves records in the log of `node` that its followers may never get. No answer can say that, so
+    /// this returns at the commit, or when the request times out after `wait_ms`.
+    async fn append(&self, node: usize, request: &ProduceRequest, wait_ms: i32) -> Outcome {
+        let request = ProduceRequest { acks: 1, timeout_ms: wait_ms, ..request.clone() };
+        self.call(node, &request).await.map(drop)
+    }
+
     fn produce_request(&self, index: i32, batch: Bytes) -> Outcome<ProduceRequest> {
         let records = Some(Records::Bytes(batch));
         let topic = TopicProduceData {

@@ -305,8 +305,11 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     wait_for_clients(&world, &operator, &budget, &workload, || true).await?;
     check_unexpected_stop(&operator)?;
 
-    let entries =
+    let mut entries =
         damage::without_damaged(&budget, workload.history.entries()).map_err(violation_failure)?;
+    if plan.is_gate || !checker.has_answered_early() {
+        history::hold_acks_1_to_acks_all(&mut entries);
+    }
     if !workload.running().is_empty() {
         // A client still waits for destroyed records, so the history is not complete.
         return check_last_copies().map(|()| Summary::default());

@@ -327,7 +327,7 @@ impl<'a, E: Env> ProducerClient<'a, E> {
             }
             // A leader that is gone took batches with it, and others do not follow without them.
             let is_cluster = self.workload.plan.nodes.len() > 1;
-            let lacks_earlier = self.ours.acks == 1 && is_cluster;
+            let lacks_earlier = self.ours.acks == 1 && is_cluster && !self.workload.plan.is_gate;
             // A former leader that has not heard of its successor yet does not know the latest batches either.
             // Clients of real producers take a new epoch and try again, and so does this one.
             let out_of_order = Some(ErrorCode::OutOfOrderSequenceNumber);

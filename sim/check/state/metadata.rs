@@ -37,7 +37,7 @@ pub type ChangedPartition =
 
 #[derive(Default)]
 pub struct Metadata {
-    default_isr_min: Option<usize>,
+    pub default_isr_min: Option<usize>,
     /// The rules for the changes of a partition assume that a complete replica exists.
     may_lose_all_replicas: bool,
     replay: Replay,

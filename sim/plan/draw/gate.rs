@@ -1,7 +1,8 @@
 //! The gate: a small world of the core, in which no check has an excuse.
 //!
-//! Three nodes replicate one partition for two steady producers with `acks=all`. Each fault aims at
-//! the leader of that partition or of the quorum, so replicas often truncate their logs.
+//! Three nodes replicate one partition for two steady producers. Each fault aims at the leader of
+//! that partition or of the quorum, so replicas often truncate their logs. One producer has `acks=1`
+//! where the partition cannot fall below its `min.insync.replicas`, and the others have `acks=all`.
 //!
 //! The world has no tiers, relaxed syncs, damage, leaps of the clocks or old logs, because those
 //! need excuses. It also leaves out the checks of hygiene, such as those of gauges and log lines.
@@ -48,10 +49,12 @@ impl Plan {
         plan.draw_gate_options(prng);
         plan.draw_machine(&mut stream(1));
 
-        let isr_min = prng.pick(&["1", "2", "2", "2"]).to_string();
-        let configs = [("min.insync.replicas".to_owned(), isr_min)].into();
+        let isr_min = *prng.pick(&[1, 1, 2, 2, 2]);
+        let configs = [("min.insync.replicas".to_owned(), isr_min.to_string())].into();
         plan.topics = vec![TopicPlan { name: "orders-0".to_owned(), partitions: 1, configs }];
-        plan.producers = vec![steady_producer(prng), steady_producer(prng)];
+        let acks = if isr_min == 1 { 1 } else { -1 };
+        plan.producers =
+            vec![steady_producer(prng), ProducerPlan { acks, ..steady_producer(prng) }];
 
         plan.draw_aimed_at_leaders(&mut stream(2));
         plan.draw_ends(&mut stream(3));
@@ -181,5 +184,11 @@ mod tests {
             assert!(Feature::all().iter().all(|feature| !plan.has(*feature)));
             assert_eq!(Plan::parse(&serde_json::json!(plan).to_string()), Ok(plan));
         }
+    }
+
+    #[test]
+    fn many_seeds_of_the_gate_have_a_producer_with_acks_1() {
+        let has_one = |plan: &Plan| plan.producers.iter().any(|producer| producer.acks == 1);
+        assert!((0..100).map(Plan::draw_gate).filter(has_one).count() > 25);
     }
 }

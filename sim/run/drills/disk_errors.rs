@@ -9,7 +9,6 @@ use ottla::client::fetch::{EARLIEST, LATEST};
 use ottla::directory::name::METADATA_LOG;
 use ottla::metadata::image::ConfigResource;
 use ottla::protocol::messages::describe_log_dirs_request::DescribeLogDirsRequest;
-use ottla::protocol::messages::produce_request::ProduceRequest;
 use ottla::protocol::records::build::Producer;
 use ottla::types::Offset;
 
@@ -28,6 +27,7 @@ use crate::workload::BROKER_PORT;
 use crate::world::{Kill, id_of};
 
 const RECORDS: i64 = 8;
+const SYNCED_WITHIN_MS: i32 = 100;
 /// Up to so many calls succeed before the one that fails.
 const CALLS_BEFORE_MAX: u64 = 12;
 const MOVE_RATE: &str = "replica.alter.log.dirs.io.max.bytes.per.second";
@@ -43,7 +43,7 @@ impl Drills {
         self.break_links(former, &LinkFault::Cut { port: Some(BROKER_PORT) }, true);
         for index in [0, 1] {
             let request = self.produce_request(index, batch(None, 1, 10))?;
-            self.call(former, &ProduceRequest { acks: 1, ..request }).await?;
+            self.append(former, &request, SYNCED_WITHIN_MS).await?;
         }
         self.elect_first_of(&[second, third, former]).await?;
         // Until the recovery points are beyond the uncommitted records.
@@ -82,7 +82,7 @@ impl Drills {
                 0,
                 batch(Some(producer), self.world.clock(former).wall_ms(), 10),
             )?;
-            self.call(former, &ProduceRequest { acks: 1, ..request }).await?;
+            self.append(former, &request, SYNCED_WITHIN_MS).await?;
         }
         self.elect_first_of(&[leader, former]).await?;
         self.world.kill(former, Kill::Process);
@@ -153,7 +153,7 @@ impl Drills {
         self.fill(former, 1, 10).await?;
         self.break_links(former, &LinkFault::Cut { port: Some(BROKER_PORT) }, true);
         let request = self.produce_request(0, batch(None, 1, 10))?;
-        self.call(former, &ProduceRequest { acks: 1, ..request }).await?;
+        self.append(former, &request, SYNCED_WITHIN_MS).await?;
         self.elect_first_of(&[leader, former]).await?;
         Ok([former, leader])
     }

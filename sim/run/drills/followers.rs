@@ -45,7 +45,7 @@ impl Drills {
         self.start_with_small_fetches(follower).await?;
 
         within!(self, 30_000, {
-            self.call(leader, &request).await?;
+            self.append(leader, &request, 0).await?;
             self.sleep(500).await;
             self.is_healthy()
         });
@@ -85,9 +85,9 @@ impl Drills {
     async fn commit_bulk(&self, leader: usize) -> Outcome {
         let mut request = self.batch_for_each_partition(BULK_VALUE_BYTES)?;
         request.topic_data[0].partition_data.remove(0);
-        self.call(leader, &request).await?;
+        self.append(leader, &request, 0).await?;
 
-        let response = self.call(leader, &ProduceRequest { acks: -1, ..request }).await?;
+        let response = self.call(leader, &request).await?;
         let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
         partitions.try_for_each(|partition| {
             expect_code("Produce of a bulk partition", partition.error_code, ErrorCode::None)
@@ -98,8 +98,7 @@ impl Drills {
     async fn append_steadily(&self, leader: usize) -> Outcome {
         loop {
             let records = batch(None, self.now_ms() as i64, LIVE_VALUE_BYTES);
-            let request = ProduceRequest { acks: 1, ..self.produce_request(0, records)? };
-            self.call(leader, &request).await?;
+            self.append(leader, &self.produce_request(0, records)?, 0).await?;
             self.sleep(ROUND_TRIP.as_millis() as u64 / 3).await;
         }
     }
@@ -127,7 +126,7 @@ impl Drills {
         self.fill(leader, 1, 10).await?;
 
         self.set_sync_ms(&[follower], Some(800));
-        self.call(leader, &self.batch_for_each_partition(VALUE_BYTES)?).await?;
+        self.append(leader, &self.batch_for_each_partition(VALUE_BYTES)?, 0).await?;
         self.sleep(100).await;
         self.break_links(leader, &LinkFault::Cut { port: Some(BROKER_PORT) }, true);
         self.set_sync_ms(&[follower], None);
@@ -153,6 +152,6 @@ impl Drills {
         let first = partitions.remove(0);
         partitions
             .extend(self.indexes().map(|index| PartitionProduceData { index, ..first.clone() }));
-        Ok(ProduceRequest { acks: 1, ..request })
+        Ok(request)
     }
 }

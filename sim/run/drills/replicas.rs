@@ -10,7 +10,6 @@ use ottla::protocol::messages::alter_partition_reassignments_request::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
 use ottla::protocol::messages::create_topics_request::CreatableTopic;
-use ottla::protocol::messages::produce_request::ProduceRequest;
 use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 use ottla::types::Offset;
 use ottla::types::cold::ColdCollect;
@@ -69,8 +68,8 @@ impl Drills {
         // The follower lacks a record for less than `replica.lag.time.max.ms`. A stalled disk would
         // not hold it up, because it fetches while it syncs.
         self.break_links(leader, &LinkFault::Cut { port: Some(BROKER_PORT) }, true);
-        let request = ProduceRequest { acks: 1, ..self.produce_request(0, batch(None, 1, 10))? };
-        self.call(leader, &request).await?;
+        let request = self.produce_request(0, batch(None, 1, 10))?;
+        self.append(leader, &request, 0).await?;
         self.sleep(1000).await;
         self.heal_links();
 
@@ -119,12 +118,12 @@ impl Drills {
         self.create(&[leader, follower], &[("min.insync.replicas", "2")]).await?;
         self.fill(leader, 1, 10).await?;
         self.break_links(leader, &LinkFault::Cut { port: Some(BROKER_PORT) }, true);
-        let request = ProduceRequest { acks: 1, ..self.produce_request(0, batch(None, 1, 10))? };
+        let request = self.produce_request(0, batch(None, 1, 10))?;
         let lag_ms = self.option("replica.lag.time.max.ms").ok_or("no lag time")?;
         let begun_ms = self.now_ms();
         // The leader looks twice in that time.
         within!(self, 2 * lag_ms + PROMPT_MS, {
-            self.call(leader, &request).await?;
+            self.append(leader, &request, 0).await?;
             self.partition().isr == [id_of(leader)]
         });
         expect("it had its time", self.now_ms() - begun_ms > lag_ms * 9 / 10, true)?;
@@ -156,9 +155,9 @@ impl Drills {
         self.world.network.with_links(|links| {
             links.add_fault(0, leader, follower, LinkFault::Slow { latency, bytes_per_second });
         });
-        let request = ProduceRequest { acks: 1, ..self.produce_request(0, batch(None, 1, 10))? };
+        let request = self.produce_request(0, batch(None, 1, 10))?;
         for _ in 0..self.option("replica.lag.time.max.ms").ok_or("no lag time")?.min(10_000) / 60 {
-            self.call(leader, &request).await?;
+            self.append(leader, &request, 0).await?;
             self.sleep(100).await;
             expect("size of the in-sync set", self.partition().isr.len(), 2)?;
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
@@ -24,23 +25,28 @@ impl Prober {
             let names_itself = described
                 .as_ref()
                 .is_ok_and(|topic| topic.leaders[index as usize] == Some(id_of(node)));
-            let acknowledges = self.acknowledges(node, index).await;
+            let answers = self.write_to(node, index).await;
+            let acknowledges = answers.contains(&ErrorCode::None.code());
+            // A timeout may also come from a disk that hangs. After a cut only the append explains it.
+            let holds_producer =
+                kind == Lasting::CutOff && answers.contains(&ErrorCode::RequestTimedOut.code());
 
             let other_leads = before.leader.is_some_and(|leader| leader != id_of(node))
                 && self.partition(WRITTEN, index).leader_epoch == before.leader_epoch;
             // A node that reaches no other cannot tell whether it is the last one, and serves reads.
             let misleads = names_itself && kind != Lasting::CutOff;
-            if other_leads && (misleads || acknowledges) {
+            if other_leads && (misleads || acknowledges || holds_producer) {
                 let evidence = format!(
                     "for {NOTICED_WITHIN:?} {WRITTEN}-{index} is {before:?}; node {node} names itself: \
-                     {names_itself}, and acknowledges: {acknowledges}"
+                     {names_itself}, and answers a write with the codes {answers:?}"
                 );
                 Violation::new(Invariant::DeposedLeaderStops, evidence).raise();
             }
         }
     }
 
-    async fn acknowledges(&self, node: usize, index: i32) -> bool {
+    /// The error codes of the response to one record. None without a response.
+    async fn write_to(&self, node: usize, index: i32) -> Vec<i16> {
         let records = Some(Records::Bytes(self.batch()));
         let topic_data = vec![TopicProduceData {
             name: Text::new(WRITTEN),
@@ -50,11 +56,12 @@ impl Prober {
         let request =
             ProduceRequest { acks: 1, timeout_ms: 2000, topic_data, ..Default::default() };
 
-        let Ok(response) = self.client(node).call(None, &request).await else { return false };
+        let Ok(response) = self.client(node).call(None, &request).await else { return Vec::new() };
         response
             .responses
             .iter()
             .flat_map(|topic| &topic.partition_responses)
-            .any(|partition| partition.error_code == 0)
+            .map(|partition| partition.error_code)
+            .collect()
     }
 }

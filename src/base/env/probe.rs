@@ -53,7 +53,8 @@ pub enum Event {
     Durable { topic: TopicId, partition: i32, end: Offset },
     /// Consumers may read below `offset`.
     HighWatermark { topic: TopicId, partition: i32, epoch: LeaderEpoch, offset: Offset },
-    /// A producer will get the acknowledgement of its batch.
+    /// A producer will get the acknowledgement of its batch. `acks` is 1 if that may come before the
+    /// commit, and -1 for every other one.
     Acknowledged { topic: TopicId, partition: i32, base: Offset, end: Offset, acks: i16 },
     /// A client has requested that records below `start` are deleted. After a crash they may be gone.
     DeleteRecordsRequested { topic: TopicId, partition: i32, start: Offset },

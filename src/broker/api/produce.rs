@@ -617,7 +617,7 @@ fn partition_response(
                 partition: index,
                 base: appended.base,
                 end: appended.end,
-                acks: if acks == Acks::All { -1 } else { 1 },
+                acks: if acks == Acks::Leader && appended.may_answer_early { 1 } else { -1 },
             });
             PartitionProduceResponse {
                 index,

@@ -1,7 +1,8 @@
 //! A broker that cannot follow the metadata asks the other replicas whether its leader epochs are over.
 //!
-//! It may be cut off from the controllers, or its disk may hang. Either way it would go on acknowledging records
-//! that the next leader never gets. If there is no controller at all, no epoch ends, and it serves on.
+//! It may be cut off from the controllers, or its disk may hang. Either way it would hold its
+//! clients until their timeouts, and send them back to itself. If there is no controller at all, no
+//! epoch ends, and it serves on.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,9 +1,10 @@
 //! A broker that reaches no other node cannot learn that it was deposed, while clients may still reach it.
 //!
 //! So it refuses records for the partitions that another replica could lead, until it has contact
-//! again: with `acks=1` they would be lost, and with `acks=all` they could not be committed. It
-//! still serves reads, since it may be the last node alive. A peer that accepts or refuses a
-//! connection is a contact: the network works, and `epoch_check` finds out the rest.
+//! again. They could not be committed, and their producers would wait for a timeout instead of
+//! looking for the new leader. The broker still serves reads, since it may be the last node alive.
+//! A peer that accepts or refuses a connection is a contact: the network works, and `epoch_check`
+//! finds out the rest.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;

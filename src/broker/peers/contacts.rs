@@ -45,7 +45,7 @@ pub(crate) fn silence_timeout(config: &BrokerConfig) -> Duration {
 /// How long a broker goes without news of the metadata before it checks that it still leads.
 ///
 /// `broker.silence.timeout.ms` can only shorten this. A leader is also replaced when its session
-/// ends or its disk is impaired, and acknowledges records in vain until it finds that out.
+/// ends or its disk is impaired, and keeps its clients waiting until it finds that out.
 pub(crate) fn epoch_check_timeout(config: &BrokerConfig) -> Duration {
     let default = Duration::from_millis(default_silence_timeout_ms(config) as u64);
     match silence_timeout(config) {

@@ -26,7 +26,7 @@ use crate::types::{LeaderEpoch, Offset, ProducerId, ProducerIdAndEpoch, Verifica
 pub enum Acks {
     /// The producer does not wait.
     None,
-    /// The leader has the batch.
+    /// As `All`, except where `Replica::may_answer_early` says that the leader's copy is enough.
     Leader,
     /// Every in-sync replica has the batch.
     All,
@@ -63,6 +63,8 @@ pub struct Appended {
     pub base: Offset,
     pub end: Offset,
     epoch: LeaderEpoch,
+    /// `Replica::may_answer_early` at the time of the append.
+    pub may_answer_early: bool,
     /// The append time for the response: set for topics with LogAppendTime and for duplicates, else -1.
     pub log_append_time_ms: i64,
     pub log_start: Offset,
@@ -170,6 +172,7 @@ impl Partition {
             base: info.base,
             end: info.end,
             epoch,
+            may_answer_early: state.replica.may_answer_early(),
             log_append_time_ms: if has_time { info.max_timestamp_ms } else { -1 },
             log_start: state.known_start().unwrap_or(Offset(-1)),
         })
@@ -270,10 +273,13 @@ impl Partition {
         cx: &mut Context<'_>,
     ) -> Poll<Result<(), ProduceError>> {
         let mut state = self.lock();
+        // A batch that was sent to a partition with enough replicas gets their guarantee or an error,
+        // also if the ISR has shrunk since.
+        let is_early = appended.may_answer_early && state.replica.may_answer_early();
         let acked_end = match acks {
             Acks::None => return Poll::Ready(Ok(())),
-            Acks::Leader => state.replica.acked_end(),
-            Acks::All => state.replica.high_watermark(),
+            Acks::Leader if is_early => state.replica.acked_end(),
+            Acks::Leader | Acks::All => state.replica.high_watermark(),
         };
         let epoch = state.replica.leader_epoch();
         if epoch == appended.epoch && acked_end >= appended.end {
@@ -301,6 +307,7 @@ impl State {
             base,
             end: self.log.end(),
             epoch: self.replica.leader_epoch(),
+            may_answer_early: false,
             log_append_time_ms: -1,
             log_start: self.log.start(),
         }

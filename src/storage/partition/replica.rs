@@ -222,9 +222,18 @@ impl Replica {
         Some(leader.epoch_start_offset()).filter(|start| self.high_watermark < *start)
     }
 
-    /// The end of the records that this replica may acknowledge. Producers with acks=1 wait for it.
+    /// The end of the records that this replica may acknowledge.
     pub fn acked_end(&self) -> Offset {
         if self.counts_unflushed() { self.log_end } else { self.durable_end }
+    }
+
+    /// Whether a producer with acks=1 gets its answer at `acked_end`, as in Kafka. Otherwise it waits for
+    /// the high watermark, because the next leader may lack all records above that.
+    ///
+    /// A topic with relaxed syncs has chosen speed. With too few replicas in sync the high watermark
+    /// stands still, and acks=1 is how a producer chooses to write all the same.
+    pub fn may_answer_early(&self) -> bool {
+        self.counts_unflushed() || self.check_isr().is_err()
     }
 
     /// Whether records count when they are written, not only when they are synced (`flush.messages` above
@@ -404,7 +413,7 @@ impl Replica {
         }
     }
 
-    /// More records are acknowledged by this replica. Producers with acks=1 wait for that.
+    /// More records are acknowledged by this replica. An early answer to a producer waits for that.
     fn on_acked(&mut self, effects: &mut Vec<Effect>) {
         self.advance(effects);
         self.follow_log_start();

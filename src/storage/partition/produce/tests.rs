@@ -1,6 +1,8 @@
-//! The first batch of a producer of which the log has only a marker, and who may append to a mirror.
+//! The first batch of a producer of which the log has only a marker, who may append to a mirror, and
+//! when acks=1 is answered.
 
 use std::path::Path;
+use std::task::Waker;
 
 use ottla_os::TokioEnv;
 use ottla_testkit::memory::MemoryEnv;
@@ -109,4 +111,64 @@ async fn a_mirror_takes_only_batches_of_its_source_and_after_its_promotion_none(
     partition.set_mirrored(false);
     assert!(matches!(mirror(2), Err(MirrorError::Promoted)));
     assert!(produce().is_ok());
+}
+
+/// The partition gets two followers that never fetch, and needs two replicas.
+fn replicate(partition: &Arc<Partition>, flush_messages: i64, isr: &[i32], partition_epoch: i32) {
+    let config = TopicConfig { min_insync_replicas: 2, flush_messages, ..TopicConfig::default() };
+    partition.on_configured(Arc::new(config), i64::MAX);
+
+    let registration = PartitionRegistration {
+        replicas: [1, 2, 3].map(NodeId).into(),
+        isr: isr.iter().copied().map(NodeId).collect(),
+        leader: Some(NodeId(1)),
+        leader_epoch: LeaderEpoch(0),
+        partition_epoch,
+        ..PartitionRegistration::default()
+    };
+    partition.on_registration(&registration, |_| None);
+}
+
+/// Returns when the leader has a batch with acks=1 as durably as its topic asks.
+async fn append_with_acks_1(partition: &Arc<Partition>) -> Appended {
+    let mut batch = BatchBuilder::new(BatchOptions::default());
+    batch.push(NewRecord { timestamp_ms: -1, ..NewRecord::default() });
+
+    let outcome = partition.append(&batch.build(), AppendTerms::client(Acks::Leader, None), true);
+    let Ok(AppendOutcome::Appended(appended)) = outcome else {
+        panic!("a small batch is appended")
+    };
+    partition.wait_until_acked().await;
+    appended
+}
+
+fn is_answered(partition: &Partition, appended: &Appended) -> bool {
+    let mut cx = Context::from_waker(Waker::noop());
+    match partition.poll_acked(appended, Acks::Leader, &mut WaiterId::default(), &mut cx) {
+        Poll::Ready(outcome) => outcome.map(|()| true).unwrap(),
+        Poll::Pending => false,
+    }
+}
+
+#[tokio::test]
+async fn acks_1_is_answered_early_only_with_relaxed_syncs_or_too_few_replicas() {
+    let mut answers = Vec::new();
+    for (flush_messages, isr) in [(1, &[1, 2, 3][..]), (1, &[1, 2]), (1, &[1]), (1000, &[1, 2, 3])]
+    {
+        let partition = leader_with_marker_at(Offset(0)).await;
+        replicate(&partition, flush_messages, isr, 1);
+        let appended = append_with_acks_1(&partition).await;
+        answers.push(is_answered(&partition, &appended));
+    }
+    assert_eq!(answers, [false, false, true, true]);
+}
+
+#[tokio::test]
+async fn acks_1_is_not_answered_because_the_isr_has_shrunk_since_the_append() {
+    let partition = leader_with_marker_at(Offset(0)).await;
+    replicate(&partition, 1, &[1, 2], 1);
+    let appended = append_with_acks_1(&partition).await;
+
+    replicate(&partition, 1, &[1], 2);
+    assert!(!is_answered(&partition, &appended));
 }

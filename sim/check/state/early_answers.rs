@@ -1,0 +1,56 @@
+//! A leader answers `acks=1` before the commit only with relaxed syncs, or with fewer replicas in
+//! sync than `min.insync.replicas` (`DurableBeforeAck`).
+//!
+//! The leader may know the ISR, the replicas and the option as of different moments. So it is judged
+//! by the smallest ISR that it has led, and by the most that the partition ever needed.
+
+use ottla::config::replicas::MIN_ISR;
+use ottla::types::Offset;
+
+use super::{Log, State, StateChecker, Verdict, broken};
+use crate::check::Invariant::DurableBeforeAck;
+use crate::world::id_of;
+
+impl StateChecker {
+    /// Whether a leader may have acknowledged records that were not committed.
+    pub fn has_answered_early(&self) -> bool {
+        self.state.lock().unwrap().has_answered_early
+    }
+}
+
+impl State {
+    pub(super) fn on_early_answer(&mut self, log: Log, end: Offset) -> Verdict {
+        self.has_answered_early = true;
+        if self.logs[&log].replica.without_flush || self.has_led_too_few(log) {
+            return Ok(());
+        }
+
+        let evidence = format!(
+            "{log} does not wait for the commit below {end} with acks=1, although it syncs each \
+             record, and has always had its minimum of replicas"
+        );
+        broken(DurableBeforeAck, evidence)
+    }
+
+    fn has_led_too_few(&self, log: Log) -> bool {
+        let leader = id_of(log.node);
+        let mut smallest_isr = usize::MAX;
+        let mut most_replicas = 0;
+        let mut highest_minimum = self.metadata.default_isr_min.unwrap_or(1);
+
+        for image in self.metadata.images_after(Offset(0)) {
+            let Some(topic) = image.topic_by_id(log.topic) else { continue };
+            let Some(partition) = topic.partition(log.partition) else { continue };
+            if partition.leader == Some(leader) {
+                smallest_isr = smallest_isr.min(partition.isr.len());
+            }
+            most_replicas = most_replicas.max(partition.replicas.len());
+
+            let stored = image.topic_config(&topic.name, MIN_ISR);
+            let stored = stored.or_else(|| image.broker_config(leader, MIN_ISR));
+            highest_minimum =
+                highest_minimum.max(stored.and_then(|text| text.parse().ok()).unwrap_or(1));
+        }
+        smallest_isr < highest_minimum.min(most_replicas)
+    }
+}
