@@ -1,7 +1,9 @@
 //! `ottla produce`: writes lines, pieces between delimiters, whole files, or what `consume --json` printed.
 //!
-//! `input` reads and splits, `parse` makes records, `writer` sends them, and `report` says what became of
-//! each. What has been read is sent at once, so a typed line does not wait, and a file goes in large batches.
+//! `input` reads and splits, `parse` makes records, `placement` and `expiry` check them against the
+//! topic, `writer` sends them, and `report` says what became of each. What has been read is sent at
+//! once, so a typed line does not wait, and a file goes in large batches. Only the beginning of
+//! JSON is held back, so that a dump that does not suit the topic is refused before any write.
 
 use std::io::Read;
 use std::ops::Range;
@@ -14,7 +16,6 @@ use clap::{Args, ValueEnum};
 use ottla_admin::schemas::Encoder;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_client::client::partitioner::partition_of;
 use ottla_client::client::producer::{Producer, ProducerOptions};
 use ottla_client::client::{CallError, Client, Topic};
 use ottla_os::TokioEnv;
@@ -23,30 +24,38 @@ use ottla_protocol::records::compression::{Codec, Compression};
 use ottla_protocol::records::record::Header;
 use ottla_schema::schema::frame::Part;
 
+use self::expiry::Retention;
 use self::input::{Framing, Input, Item, Source};
 use self::parse::{Parsed, Parser};
+use self::placement::{Placement, Rule};
 use self::report::{Delivery, Names, Place, Report};
 use self::writer::Writer;
 use super::escape::{quoted, unescape};
 use super::failure::Failure;
 use super::output;
-use super::refusal::{NOT_FOUND, PARTLY_DONE, failed, has_partitions};
+use super::position::now_ms;
+use super::refusal::{OrFail, PARTLY_DONE, failed, has_partitions};
 use super::registry::{RegistryFlags, refused};
 use super::session::{Flags, Session};
 use super::signals::StopSignals;
 use super::table::Printer;
 
+mod expiry;
 pub mod input;
 mod kcat;
 pub mod parse;
+mod placement;
 mod report;
 pub mod text;
 mod writer;
 
 /// How long a topic that is created on demand may take.
 const CREATION_MS_MAX: u64 = 5000;
+const CREATION_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// How long the rest of a pipe is counted after a failure. A pipe may never end.
 const PIPE_COUNT_TIME_MAX: Duration = Duration::from_secs(2);
+/// How long the beginning of JSON from a pipe is collected, to be checked as a whole.
+const PIPE_READ_AHEAD_TIME_MAX: Duration = Duration::from_secs(1);
 /// As seconds these timestamps are of the years 2001 to 2286, and as milliseconds of early 1970.
 const LIKE_SECONDS: Range<i64> = 1_000_000_000..10_000_000_000;
 /// Files with these endings usually have a record in each line.
@@ -64,7 +73,10 @@ Input that is split is read as text: CRLF counts as LF, a byte order mark is rem
 and empty lines are skipped. --raw keeps every byte. Delimiters may contain \n \t \r \0 \\ and \x1f.
 
 Writing stops at the first record that fails. The error names the lines that were and were not written; the
-exit code is 7 if some were. A missing topic is created, unless auto.create.topics.enable is false."#;
+exit code is 7 if some were. A missing topic is created, unless auto.create.topics.enable is false.
+
+JSON keeps its timestamps, so a topic that is created for such records keeps them for ever. A record is refused
+if the topic's retention would delete it at once, or if the hash of its key contradicts its partition."#;
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = EXAMPLES)]
@@ -108,6 +120,9 @@ pub struct Arguments {
     /// With --input json: write each record to the partition that it names
     #[arg(long, conflicts_with = "partition")]
     keep_partitions: bool,
+    /// With --input json: write each key to the partition of its hash, whichever one the record names
+    #[arg(long, conflicts_with_all = ["partition", "keep_partitions"])]
+    rehash: bool,
     /// The compression of batches
     #[arg(short = 'z', long, value_name = "CODEC", default_value = "none")]
     compression: CodecName,
@@ -167,31 +182,34 @@ enum Acks {
     None,
 }
 
-pub async fn run(session: Session, arguments: Arguments) -> Result<(), Failure> {
+pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failure> {
     let mut framing = arguments.framing()?;
     framing.parser.key_encoder = arguments.encoder(&session, Part::Key).await?;
     framing.parser.value_encoder = arguments.encoder(&session, Part::Value).await?;
-    let Session { mut client, mut output, input, input_is_file, timeout, is_interactive, .. } =
-        session;
     let names = arguments.names(&framing);
-    let (sources, is_finite) = arguments.sources(input, input_is_file)?;
+    let stdin = std::mem::replace(&mut session.input, Box::new(std::io::empty()));
+    let (sources, is_finite) = arguments.sources(stdin, session.input_is_file)?;
     arguments.warn_of_unsplit_lines(&framing);
-    let what = format!("nothing written to topic '{}'", arguments.topic);
-    let topic = find_topic(&mut client, &arguments.topic).await.map_err(failed(&what))?;
-    has_partitions(&what, &topic, arguments.partition.as_ref().map(std::slice::from_ref))?;
+    if session.is_interactive && arguments.files.is_empty() && framing.has_lines() {
+        output::print_line("Each line becomes a record. Ctrl-D ends the input.");
+    }
+
+    let mut input = Input::read(sources, framing);
+    let target = arguments.target(&mut session, &mut input, is_finite).await?;
+    let Target { topic, retention } = target;
+    let Session { client, mut output, timeout, .. } = session;
     let clock = client.env().clock().clone();
-    let placement = Placement::new(&arguments, &topic, client.env().random_u64());
+    let placement = Placement::new(arguments.rule(), &topic, client.env().random_u64());
     let producer = Producer::new(client, arguments.producer_options(timeout));
     let writer = Writer::new(producer, topic, names.clone()).await;
     let mut stop = StopSignals::listen()
         .map_err(|error| Failure::Other(format!("signals cannot be caught: {error}")))?;
-    if is_interactive && arguments.files.is_empty() && framing.has_lines() {
-        output::print_line("Each line becomes a record. Ctrl-D ends the input.");
-    }
     let mut pump = Pump {
-        input: Input::read(sources, framing),
+        input,
         writer,
+        topic: arguments.topic,
         placement,
+        retention,
         is_broken: false,
         has_warned_of_seconds: false,
     };
@@ -220,11 +238,19 @@ pub async fn run(session: Session, arguments: Arguments) -> Result<(), Failure> 
     Err(Failure::Several { code: signal_code.unwrap_or(code), lines })
 }
 
+/// The topic that is written to.
+struct Target {
+    topic: Topic,
+    retention: Retention,
+}
+
 /// Moves records from the input to the writer.
 struct Pump {
     input: Input,
     writer: Writer,
+    topic: String,
     placement: Placement,
+    retention: Retention,
     /// Whether the input could not be read to its end.
     is_broken: bool,
     has_warned_of_seconds: bool,
@@ -232,14 +258,29 @@ struct Pump {
 
 impl Pump {
     async fn run(&mut self, names: &Names, output: &mut Printer) -> Result<(), Failure> {
+        for (place, parsed) in self.input.records_ahead() {
+            self.admit(parsed).map_err(|failure| Failure::Request {
+                code: failure.code(),
+                line: format!("{}: {}: {failure}", nothing_written(&self.topic), names.of(place)),
+            })?;
+        }
+
         while self.input.wait().await {
-            self.placement.turn += 1;
+            self.placement.next_turn();
             let queued = self.fill(names);
             // The records before a bad one are written, too.
             self.writer.flush(output).await?;
             queued?;
         }
         Ok(())
+    }
+
+    /// The partition of the record, unless the topic would misplace it or delete it at once.
+    fn admit(&self, parsed: &Parsed) -> Result<u32, Failure> {
+        if parsed.has_own_timestamp {
+            self.retention.check(&self.topic, parsed.record.timestamp_ms, now_ms())?;
+        }
+        self.placement.of(parsed)
     }
 
     fn warn_if_in_seconds(&mut self, timestamp_ms: i64, place: Place, names: &Names) {
@@ -249,8 +290,8 @@ impl Pump {
 
         self.has_warned_of_seconds = true;
         output::warn(&format!(
-            "the timestamp {timestamp_ms} of {} is in 1970, so retention may delete the record \
-             within minutes. If it is in seconds, multiply it by 1000",
+            "the timestamp {timestamp_ms} of {} is in 1970. If it is in seconds, multiply it \
+             by 1000",
             names.of(place)
         ));
     }
@@ -262,7 +303,7 @@ impl Pump {
         {
             let (place, failure) = match item {
                 Item::Record(place, parsed) => {
-                    match parsed.and_then(|parsed| Ok((self.placement.of(&parsed)?, parsed))) {
+                    match parsed.and_then(|parsed| Ok((self.admit(&parsed)?, parsed))) {
                         Ok((partition, parsed)) => {
                             self.warn_if_in_seconds(parsed.record.timestamp_ms, place, names);
                             self.writer.push(place, partition, parsed.record);
@@ -307,49 +348,6 @@ async fn count_rest(input: &mut Input, report: &mut Report) -> bool {
     true
 }
 
-/// Chooses the partition of each record.
-struct Placement {
-    fixed: Option<u32>,
-    keeps_partitions: bool,
-    count: u32,
-    /// The partitions for records without a key: those with a leader, if there are any.
-    available: Vec<u32>,
-    turn: usize,
-}
-
-impl Placement {
-    fn new(arguments: &Arguments, topic: &Topic, random: u64) -> Placement {
-        let count = topic.leaders.len().max(1) as u32;
-        let has_leader = |&index: &u32| matches!(topic.leaders.get(index as usize), Some(Some(_)));
-        let mut available: Vec<u32> = (0..count).filter(has_leader).collect();
-        if available.is_empty() {
-            available.extend(0..count);
-        }
-        let (fixed, keeps_partitions) = (arguments.partition, arguments.keep_partitions);
-        let turn = (random % u64::from(count)) as usize;
-        Placement { fixed, keeps_partitions, count, available, turn }
-    }
-
-    fn of(&self, Parsed { record, partition }: &Parsed) -> Result<u32, Failure> {
-        let count = self.count;
-        match (self.fixed, *partition, &record.key) {
-            (Some(fixed), ..) => Ok(fixed),
-            (_, None, _) if self.keeps_partitions => {
-                Err(Failure::Usage("--keep-partitions needs the field `partition`".to_owned()))
-            }
-            (_, Some(named), _) if self.keeps_partitions && named >= count => {
-                let line = format!("the topic has no partition {named}: its last is {}", count - 1);
-                Err(Failure::Request { code: NOT_FOUND, line })
-            }
-            (_, Some(named), _) if self.keeps_partitions => Ok(named),
-            (_, _, Some(key)) => Ok(partition_of(key, count)),
-            // The records of one partition stay together, and so keep their order.
-            (_, Some(named), None) => Ok(named % count),
-            (_, None, None) => Ok(self.available[self.turn % self.available.len()]),
-        }
-    }
-}
-
 impl Arguments {
     fn framing(&self) -> Result<Framing, Failure> {
         let usage = |text: &str| Err(Failure::Usage(text.to_owned()));
@@ -361,6 +359,9 @@ impl Arguments {
         }
         if self.keep_partitions && !is_json {
             return usage("--keep-partitions needs --input json");
+        }
+        if self.rehash && !is_json {
+            return usage("--rehash needs --input json");
         }
         let is_split = !self.whole && (self.files.is_empty() || self.lines || is_json);
         let delimiter = self.delimiter.as_deref().map(unescape);
@@ -378,6 +379,59 @@ impl Arguments {
         };
         let is_text = !self.raw && (delimiter.is_some() || is_json);
         Ok(Framing { delimiter, is_text, parser })
+    }
+
+    fn rule(&self) -> Rule {
+        match self.partition {
+            Some(fixed) => Rule::Fixed(fixed),
+            None if self.keep_partitions => Rule::Kept,
+            None if self.rehash => Rule::Hashed,
+            None => Rule::Agreed,
+        }
+    }
+
+    /// Finds or creates the topic. `is_finite`: the input is made of regular files.
+    async fn target(
+        &self,
+        session: &mut Session,
+        input: &mut Input,
+        is_finite: bool,
+    ) -> Result<Target, Failure> {
+        let name = &self.topic;
+        let what = nothing_written(name);
+        // Records of text get the present time, which no retention has passed.
+        let mut retention = Some(Retention::Unlimited);
+
+        if self.input == InputFormat::Json {
+            let is_missing =
+                match session.client.retry(async |client| client.topic(name).await).await {
+                    Err(CallError::ErrorResponse { code: ErrorCode::UnknownTopicOrPartition }) => {
+                        true
+                    }
+                    found => found.map(|_| false).map_err(failed(&what))?,
+                };
+            input.read_ahead((!is_finite).then_some(PIPE_READ_AHEAD_TIME_MAX)).await;
+
+            let mut created = None;
+            if is_missing && input.records_ahead().any(|(_, parsed)| parsed.has_own_timestamp) {
+                let timeout_ms = session.timeout_ms();
+                created = expiry::create_keeping(&session.admin, name, timeout_ms, &what).await?;
+            }
+            match created.map(|line| session.output.text(&line)) {
+                None => retention = None,
+                // The input must still be written, or the exit code 0 would be wrong.
+                Some(Err(Failure::OutputClosed)) => {}
+                Some(printed) => printed?,
+            }
+        }
+
+        let topic = find_topic(&mut session.client, name).await.map_err(failed(&what))?;
+        has_partitions(&what, &topic, self.partition.as_ref().map(std::slice::from_ref))?;
+        let retention = match retention {
+            Some(known) => known,
+            None => Retention::of(&session.admin, name).await.or_fail(&what)?,
+        };
+        Ok(Target { topic, retention })
     }
 
     async fn encoder(
@@ -466,6 +520,10 @@ impl Arguments {
     }
 }
 
+fn nothing_written(topic: &str) -> String {
+    format!("nothing written to topic '{topic}'")
+}
+
 /// A topic that the request creates exists a moment later.
 async fn find_topic(client: &mut Client<TokioEnv>, name: &str) -> Result<Topic, CallError> {
     let clock = client.env().clock().clone();
@@ -479,7 +537,7 @@ async fn find_topic(client: &mut Client<TokioEnv>, name: &str) -> Result<Topic, 
         if !is_missing || clock.now().since(begun).as_millis() as u64 > CREATION_MS_MAX {
             return found;
         }
-        clock.sleep(Duration::from_millis(20)).await;
+        clock.sleep(CREATION_CHECK_INTERVAL).await;
     }
 }
 

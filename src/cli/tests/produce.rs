@@ -48,7 +48,7 @@ async fn an_empty_line_is_a_tombstone_with_null() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_consume_prints_as_json_is_read_back() {
     let broker = Broker::start().await;
-    broker.run("topic create from to -p 3").await;
+    broker.run("topic create from to -p 3 -c retention.ms=-1").await;
     let binary = json!({ "base64": "/wAK" });
     let mut records = [
         json!({ "partition": 2, "timestamp_ms": 7, "key": "k", "value": "two\r\nlines ü" }),
@@ -101,7 +101,8 @@ async fn a_refused_batch_is_split_down_to_the_record_at_fault() {
     assert_eq!(summary, "1 record written (line 1), 2 not written (lines 2-3)");
 
     for acks in ["all", "leader"] {
-        broker.run(&format!("topic create {acks} -c message.timestamp.before.max.ms=1h")).await;
+        let options = "-c message.timestamp.before.max.ms=1h -c retention.ms=-1";
+        broker.run(&format!("topic create {acks} {options}")).await;
         let record = |number: i32| match number {
             70 => json!({ "value": "old", "timestamp_ms": 1 }),
             _ => json!({ "value": number.to_string() }),

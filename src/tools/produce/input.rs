@@ -5,18 +5,23 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::PathBuf;
 use std::thread;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout_at};
 
 use super::parse::{Parsed, Parser};
 use super::report::{Place, plural};
 use super::text::Decoder;
+use super::writer::size_bytes;
 use crate::failure::Failure;
 
 const BLOCK_BYTES: usize = 128 << 10;
 /// Blocks that are read ahead.
 const BLOCKS_MAX: usize = 16;
+/// The memory for the records that `Input::read_ahead` collects.
+const AHEAD_BYTES_MAX: usize = 128 << 20;
 /// No broker takes a larger request by default.
 const RECORD_BYTES_MAX: usize = 100 << 20;
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
@@ -48,27 +53,63 @@ pub enum Item {
 }
 
 pub struct Input {
+    /// Reads all sources. `None` once it has got its thread.
+    reader: Option<Box<dyn FnOnce() + Send>>,
     blocks: mpsc::Receiver<Vec<Item>>,
     ready: VecDeque<Item>,
 }
 
 impl Input {
+    /// Reading begins with the first `wait`.
     pub fn read(sources: Vec<Source>, framing: Framing) -> Input {
         let (sender, blocks) = mpsc::channel(BLOCKS_MAX);
-        // Standard input has no other way of waiting.
-        thread::spawn(move || {
+        let reader = move || {
             read_all(sources, &framing, &mut |items| sender.blocking_send(items).is_ok());
-        });
-        Input { blocks, ready: VecDeque::new() }
+        };
+        Input { reader: Some(Box::new(reader)), blocks, ready: VecDeque::new() }
     }
 
     /// Waits until there is an item. `false` at the end of the input.
     pub async fn wait(&mut self) -> bool {
+        if let Some(reader) = self.reader.take() {
+            // Standard input has no other way of waiting.
+            thread::spawn(reader);
+        }
+
         while self.ready.is_empty() {
             let Some(items) = self.blocks.recv().await else { return false };
             self.ready = items.into();
         }
         true
+    }
+
+    /// Waits for the first item, and then collects more: up to the end of the input, to the bound
+    /// of the memory, or for `time_max`.
+    pub(super) async fn read_ahead(&mut self, time_max: Option<Duration>) {
+        if !self.wait().await {
+            return;
+        }
+
+        let deadline = time_max.map(|time| Instant::now() + time);
+        let mut bytes: usize = self.ready.iter().map(Item::memory_bytes).sum();
+        while bytes < AHEAD_BYTES_MAX {
+            let block = match deadline {
+                Some(deadline) => timeout_at(deadline, self.blocks.recv()).await.ok().flatten(),
+                None => self.blocks.recv().await,
+            };
+            let Some(items) = block else { return };
+            bytes += items.iter().map(Item::memory_bytes).sum::<usize>();
+            self.ready.extend(items);
+        }
+    }
+
+    /// The records that have been collected, up to the first piece of the input that is none.
+    pub(super) fn records_ahead(&self) -> impl Iterator<Item = (Place, &Parsed)> {
+        let records = self.ready.iter().filter_map(|item| match item {
+            Item::Record(place, parsed) => Some((*place, parsed.as_ref().ok())),
+            Item::Unreadable(..) | Item::NotUtf8(_) | Item::Warning(_) => None,
+        });
+        records.map_while(|(place, parsed)| Some((place, parsed?)))
     }
 
     /// The next item, if it has been read already.
@@ -77,6 +118,16 @@ impl Input {
             self.ready = self.blocks.try_recv().ok()?.into();
         }
         self.ready.pop_front()
+    }
+}
+
+impl Item {
+    fn memory_bytes(&self) -> usize {
+        match self {
+            Item::Record(_, Ok(parsed)) => size_of::<Item>() + size_bytes(&parsed.record),
+            Item::Record(_, Err(failure)) => size_of::<Item>() + failure.to_string().len(),
+            Item::Unreadable(..) | Item::NotUtf8(_) | Item::Warning(_) => size_of::<Item>(),
+        }
     }
 }
 

@@ -77,11 +77,12 @@ pub fn parse(text: &[u8]) -> Result<Parsed, serde_json::Error> {
         headers.push(Header { key: name.clone(), value: bytes(value) });
     }
 
+    let timestamp_ms = envelope.ts.filter(|&timestamp_ms| timestamp_ms >= 0);
     let record = NewRecord {
-        timestamp_ms: envelope.ts.filter(|&timestamp_ms| timestamp_ms >= 0).unwrap_or_else(now_ms),
+        timestamp_ms: timestamp_ms.unwrap_or_else(now_ms),
         key: bytes(&envelope.key),
         value: bytes(&envelope.payload),
         headers,
     };
-    Ok(Parsed { record, partition: envelope.partition })
+    Ok(Parsed { record, partition: envelope.partition, has_own_timestamp: timestamp_ms.is_some() })
 }

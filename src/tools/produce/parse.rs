@@ -34,6 +34,8 @@ pub struct Parsed {
     pub record: NewRecord,
     /// The partition that the record was read from.
     pub partition: Option<u32>,
+    /// Whether the input gave the timestamp. Otherwise it is the present time.
+    pub has_own_timestamp: bool,
 }
 
 /// Unknown fields are refused, and `value` is required. Otherwise any other JSON would become tombstones.
@@ -99,7 +101,7 @@ impl Parser {
         let value = (!(self.empty_is_null && value.is_empty())).then_some(value);
         let headers = self.headers.clone();
         let record = NewRecord { timestamp_ms: now_ms(), key, value, headers };
-        Ok(Parsed { record, partition: None })
+        Ok(Parsed { record, partition: None, has_own_timestamp: false })
     }
 
     fn parse_json(&self, text: &[u8]) -> Result<Parsed, String> {
@@ -138,7 +140,8 @@ impl Parser {
             value: bytes(input.value)?,
             headers,
         };
-        Ok(Parsed { record, partition: input.partition })
+        let has_own_timestamp = input.timestamp_ms.is_some();
+        Ok(Parsed { record, partition: input.partition, has_own_timestamp })
     }
 }
 
@@ -150,7 +153,7 @@ mod tests {
     fn a_dump_of_kcat_keeps_its_bytes_and_nulls() {
         let parser = Parser { is_json: true, ..Parser::default() };
         let start = br#"{"partition":2,"tstype":"create","ts":7,"headers":["a",null],"payload":null,"key":"\u0001"#;
-        let Parsed { record, partition } =
+        let Parsed { record, partition, .. } =
             parser.parse([&start[..], &b"\xff\"}"[..]].concat().into()).unwrap();
 
         assert_eq!((partition, record.timestamp_ms, record.value), (Some(2), 7, None));

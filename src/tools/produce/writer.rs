@@ -308,7 +308,7 @@ impl Limits {
 }
 
 /// At least the bytes of the record in a batch.
-fn size_bytes(record: &NewRecord) -> usize {
+pub fn size_bytes(record: &NewRecord) -> usize {
     let length = |part: &Option<Bytes>| part.as_ref().map_or(0, Bytes::len);
     let headers = record.headers.iter();
     let headers = headers.map(|it| HEADER_OVERHEAD_BYTES + it.key.len() + length(&it.value));
