@@ -156,6 +156,14 @@ def test_a_check_that_fails_after_the_restart_of_a_producer_is_no_pass(folder):
     assert "the check fails after a restart" in chaos(folder, "run", *flags, "--", *PRODUCER, code=11).stdout
 
 
+def test_an_input_with_old_timestamps_does_not_expire(folder):
+    (folder / "dump.jsonl").write_text('{"key":"k","value":"old","timestamp_ms":1500000000000}\n')
+    flags = ["--input=orders=dump.jsonl", "--input-format=json", "--output=invoices", "-Dlog.retention.check.interval.ms=100"]
+    script = f"timeout 20 {BINARY} consume orders -c 1; sleep 1; {BINARY} consume orders -e > seen; exit 1"
+    chaos(folder, "run", *flags, "--patience=60s", "--", "sh", "-c", script, code=11)
+    assert (folder / "seen").read_text() == "old\n"
+
+
 def test_a_service_is_watched_until_its_next_poll(folder):
     script = f"{BINARY} topic list; sleep 3; [ -e sent ] || {PRODUCER[-1]}; touch sent; sleep 600"
     flags = ["--output=invoices", "--partitions=1", "--expect=exactly-once", "--reset=rm -f sent", "--patience=60s"]

@@ -54,7 +54,9 @@ impl Testbed {
     ) -> Result<Feeder, Failure> {
         let mut client = self.client.duplicate();
         for name in names {
-            let created = client.create_topic(name, partitions as i32, &[]).await;
+            // An input that is a dump keeps its timestamps, which may be older than any retention.
+            let options = [("retention.ms", "-1")];
+            let created = client.create_topic(name, partitions as i32, &options).await;
             let id = created.map_err(|error| not_created(name, error.into()))?;
             self.relay.with(|proxy| proxy.name_topic(id, name));
         }
