@@ -64,7 +64,7 @@ def test_what_an_open_transaction_holds_back_is_named(cluster, api):
     assert step["omissions"] == step["warnings"]
     download = api.open("GET", f"/api/export?topic={topic}&format=csv")
     assert ".partial.csv" in download.getheader("Content-Disposition") and "transaction is open" in download.getheader("Ottla-Warning")
-    assert f"holds back up to 11 records: {topic}-0 from offset 0" in commands.ottla(cluster, "consume", topic, "-e").stderr
+    assert f"holds back up to 11 records: {topic}-0 from offset 0" in commands.ottla(cluster, "consume", topic, "-e", code=7).stderr
     assert commands.ottla(cluster, "consume", topic, "-e", "--uncommitted").stderr == ""
 
 

@@ -142,7 +142,7 @@ def test_a_deleted_topic_comes_back_with_its_committed_records(new, store):
         producer.produce("t", value, "key", headers={"h": "v"})
         producer.flush()
         end()
-    [kept] = [it for it in rows(node, "consume", "t", "-e") if it["value"] == "kept"]
+    [kept] = [it for it in rows(node, "consume", "t", "-e", code=7) if it["value"] == "kept"]
     next_point(store)
     ottla(node, "restore", *source(store), "--topic", "t", code=4)
     ottla(node, "topic", "delete", "t", "--yes")

@@ -218,7 +218,7 @@ def test_a_restored_topic_ends_each_transaction_as_its_coordinator_did(new, fold
     # Without its follower, partition 1 cannot commit the marker.
     cluster.nodes[3].stop()
     producers["paid"].commit_transaction(60)
-    wait_until(lambda: consumed(first, "ledger") == "debit-paid\n")
+    wait_until(lambda: ottla(first, "consume", "ledger", "-e", code=7).stdout == "debit-paid\n")
     restore = ["restore", *source(folder), "--point", point_now(first), "--topic", "ledger", "--as", "copy"]
 
     expected = ["credit-paid", "debit-paid", "later"]

@@ -13,6 +13,7 @@ use ottla_client::client::{CallError, Client};
 use ottla_os::TokioEnv;
 
 use self::ends::Bounds;
+use self::gaps::Gaps;
 use super::decoding::{Decoding, Shown};
 use super::failure::Failure;
 use super::filter::{self, Filter};
@@ -27,6 +28,7 @@ use super::signals::StopSignals;
 use super::table::Printer;
 
 mod ends;
+pub mod gaps;
 mod share;
 
 /// How long one poll waits for records.
@@ -62,7 +64,7 @@ pub struct Arguments {
     /// Join this consumer group, and commit the offsets of the printed records
     #[arg(short, long, conflicts_with = "partition")]
     group: Option<String>,
-    /// The group is a share group: accept the printed records. Its options say where it starts
+    /// The group is a share group: accept the printed records. It begins at the start, unless it has share.auto.offset.reset
     #[arg(long, requires = "group")]
     #[arg(conflicts_with_all = ["offset", "from_beginning", "partition", "uncommitted", "filter", "until"])]
     share: bool,
@@ -104,6 +106,12 @@ type Positions = BTreeMap<(TopicId, u32), Offset>;
 enum Source {
     Alone(Consumer<TokioEnv>),
     Member(GroupConsumer<TokioEnv>),
+}
+
+struct Opened {
+    source: Source,
+    /// A line for each topic that an open transaction keeps from being read to the wanted end.
+    held_back: Vec<String>,
 }
 
 impl Source {
@@ -179,7 +187,8 @@ pub async fn run(session: Session, mut arguments: Arguments) -> Result<(), Failu
 
     let mut decoding = arguments.decoding(&session).await?;
     let Session { client, mut output, .. } = session;
-    let mut source = arguments.open(client).await?;
+    let mut gaps = Gaps::default();
+    let Opened { mut source, held_back } = arguments.open(client, &mut gaps).await?;
     let mut stop = StopSignals::listen()
         .map_err(|error| Failure::Other(format!("signals cannot be caught: {error}")))?;
     let mut remaining = arguments.count.unwrap_or(u64::MAX);
@@ -196,7 +205,7 @@ pub async fn run(session: Session, mut arguments: Arguments) -> Result<(), Failu
             }
             polled = source.poll(remaining) => polled,
         };
-        warn_of_missed(source.consumer());
+        gaps.add_missed(source.consumer());
 
         let what = || format!("reading {} stopped", arguments.topics.join(", "));
         // Every returned record that matches is printed, because the commit covers all of them.
@@ -221,23 +230,17 @@ pub async fn run(session: Session, mut arguments: Arguments) -> Result<(), Failu
             Err(failure) => break Err(failure),
         };
     };
+
+    // Who has got the records of `--count` misses none behind them.
+    if remaining > 0 {
+        held_back.into_iter().for_each(|cause| gaps.add(cause));
+    }
     if let Some(filter) = filter {
+        filter.undecoded().into_iter().for_each(|cause| gaps.add(cause));
         filter.finish();
     }
     let closed = source.close(done.is_ok()).await;
-    done.and(closed).and(interruption)
-}
-
-/// Retention or a trim may overtake a slow reader, and leave a hole in its output.
-pub(crate) fn warn_of_missed(consumer: &mut Consumer<TokioEnv>) {
-    for ((topic, partition), offsets) in consumer.take_missed() {
-        output::warn(&format!(
-            "offsets {} to {} of {}-{partition} were deleted before they were read",
-            offsets.start,
-            offsets.end.0 - 1,
-            consumer.topics()[&topic].name
-        ));
-    }
+    done.and(closed).and(interruption).and(gaps.finish())
 }
 
 fn render(records: &[Shown], format: &RecordFormat, is_json: bool) -> Vec<u8> {
@@ -263,7 +266,7 @@ impl Arguments {
         Ok(Some(Decoding::new(self.registry.open(session).await?)))
     }
 
-    async fn open(&self, mut client: Client<TokioEnv>) -> Result<Source, Failure> {
+    async fn open(&self, mut client: Client<TokioEnv>, gaps: &mut Gaps) -> Result<Opened, Failure> {
         ends::check_order(self.start(), self.end())?;
         let reset = match (self.start(), self.end(), &self.group) {
             (Target::Skip(_), _, Some(_)) | (_, Target::Skip(_), Some(_)) => {
@@ -276,6 +279,7 @@ impl Arguments {
         };
 
         let (mut assigned, mut ends) = (Vec::new(), Positions::new());
+        let mut held_back = Vec::new();
         for name in &self.topics {
             let what = format!("no records of topic '{name}'");
             let topic = client.retry(async |client| client.topic(name).await).await;
@@ -286,10 +290,14 @@ impl Arguments {
             for each in [self.start(), self.end()] {
                 position::check_is_no_time(each, bounds.log_ends.values().map(|end| end.0))?;
             }
-            bounds.warn_if_held_back();
+            match bounds.held_back() {
+                Some(line) if self.has_end() => held_back.push(line),
+                Some(line) => output::warn(&line),
+                None => {}
+            }
 
             let Bounds { topic, starts, ends: topic_ends, .. } = bounds;
-            self.warn_if_out_of_range(name, &starts);
+            self.check_range(name, &starts, gaps);
             ends.extend(topic_ends.into_iter().map(|(index, end)| ((topic.id, index), end)));
             assigned.push((topic, starts));
         }
@@ -309,17 +317,21 @@ impl Arguments {
         if self.has_end() {
             source.consumer().stop_at(ends);
         }
-        Ok(source)
+        Ok(Opened { source, held_back })
     }
 
-    fn warn_if_out_of_range(&self, topic: &str, starts: &PartitionOffsets) {
+    /// An offset before the start of a log asks for records that have been deleted.
+    fn check_range(&self, topic: &str, starts: &PartitionOffsets, gaps: &mut Gaps) {
         let (Target::Position(Position::At(wanted)), None) = (self.start(), &self.group) else {
             return;
         };
         for (partition, start) in starts.iter().filter(|(_, start)| **start != wanted) {
-            let side = if *start < wanted { "end" } else { "start" };
+            if *start > wanted {
+                gaps.add_deleted(topic, *partition, wanted.0..start.0);
+                continue;
+            }
             output::warn(&format!(
-                "offset {wanted} is out of range in {topic}-{partition}: reading from its {side}, \
+                "offset {wanted} is out of range in {topic}-{partition}: reading from its end, \
                  offset {start}"
             ));
         }

@@ -36,6 +36,8 @@ pub struct Filter {
     read: usize,
     has_matched: bool,
     not_json: usize,
+    /// The part of `not_json` that seems to have a schema.
+    undecoded: usize,
     /// Skipped for any other reason.
     without_result: usize,
     has_warned_of_types: bool,
@@ -57,6 +59,7 @@ impl Filter {
             has_matched: false,
             read: 0,
             not_json: 0,
+            undecoded: 0,
             without_result: 0,
             has_warned_of_types: false,
         }
@@ -107,6 +110,16 @@ impl Filter {
             || (misses_value && needs_decoding(&consumed.record, Part::Value))
     }
 
+    /// Says how many records were skipped although they may match, if there were any.
+    pub fn undecoded(&self) -> Option<String> {
+        (self.undecoded > 0).then(|| {
+            format!(
+                "--where saw no field of {} with a schema. It needs --decode, and the schema",
+                plural(self.undecoded, "record")
+            )
+        })
+    }
+
     /// Says how many records were skipped, if the warnings so far have not named them all.
     pub fn finish(self) {
         if self.is_bare_text && self.read > 0 && !self.has_matched {
@@ -127,6 +140,7 @@ impl Filter {
     /// Warns of the first one at once: a misspelt field matches nothing.
     fn on_skipped(&mut self, consumed: &ConsumedRecord, skip: &Skip) {
         let is_undecoded = skip.is_not_json() && needs_decoding(&consumed.record, Part::Value);
+        self.undecoded += usize::from(is_undecoded);
 
         let count = if skip.is_not_json() { &mut self.not_json } else { &mut self.without_result };
         *count += 1;

@@ -155,7 +155,7 @@ fn a_consumer_names_the_records_that_were_deleted_while_it_was_reading() {
     let trim = |_: &Process| drop(machine.run("topic trim long --before 5990 --yes"));
 
     let (code, printed) = disturbed(&machine, "consume long -e", trim);
-    assert_eq!(code, Some(0));
+    assert_eq!(code, Some(7));
     let warning = format!("offsets {} to 5989 of long-0 were deleted", printed - 10);
     assert!(machine.read("piped.err").contains(&warning), "{}", machine.read("piped.err"));
 }

@@ -106,9 +106,12 @@ async fn an_open_transaction_hides_records_from_committed_reads_only() {
     broker.write("produce t", "before\n").await;
     open_transaction(&broker, "t").await;
     broker.write("produce t", "a\nb\n").await;
-    assert_eq!(broker.run("consume t -e -g billing").await, "before\n");
-    assert_eq!(broker.run("consume t --until 3").await, "before\n");
-    assert_eq!(broker.run("consume t -e -o 3").await, "");
+    for (flags, expected) in
+        [("-e -g billing", "before\n"), ("--until 3", "before\n"), ("-e -o 3", "")]
+    {
+        let (printed, done) = broker.try_run(&format!("consume t {flags}"), "").await;
+        assert_eq!((printed.as_str(), done.unwrap_err().code()), (expected, 7), "{flags}");
+    }
     assert_eq!(
         broker.run("consume t -e --uncommitted --from-beginning").await,
         "before\nopen\na\nb\n"

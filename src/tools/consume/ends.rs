@@ -1,15 +1,22 @@
 //! Where `ottla consume` stops, and what an open transaction keeps it from printing.
 
+use std::time::Duration;
+
 use ottla_admin::offsets::Target;
 use ottla_admin::words::{examples, plural};
 use ottla_client::client::offsets::{Isolation, PartitionOffsets, Position};
 use ottla_client::client::{CallError, Client, Topic};
 use ottla_os::TokioEnv;
+use tokio::time::{Instant, sleep};
 
 use super::Arguments;
 use crate::failure::Failure;
-use crate::output;
 use crate::position::resolve;
+
+/// How long a command with an end waits for the transactions that are open at its start. A topic
+/// that transactions write to nearly always has one, and most end within this time.
+const TRANSACTION_WAIT_MAX: Duration = Duration::from_secs(3);
+const TRANSACTION_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The offsets of one topic.
 pub(super) struct Bounds {
@@ -61,20 +68,37 @@ impl Bounds {
         let is_until_end = until == Target::Position(Position::End);
         let counts_from = if is_until_end { Isolation::ReadUncommitted } else { isolation };
         let wanted_ends = resolve(client, partitions, until, Some(&starts), counts_from).await?;
-        let log_ends = client.resolve_with(&topic, wanted, Position::End, isolation).await?;
+        let mut bounds = Bounds {
+            topic,
+            starts,
+            ends: PartitionOffsets::new(),
+            log_ends: PartitionOffsets::new(),
+            wanted_ends,
+        };
 
-        // The high watermark may be within a transaction that has been committed since.
-        let mut ends = log_ends.clone();
-        if !is_until_end {
-            for (partition, end) in &mut ends {
-                *end =
-                    (*end).min(*wanted_ends.get(partition).ok_or(CallError::IncompleteResponse)?);
+        let deadline = Instant::now() + TRANSACTION_WAIT_MAX;
+        loop {
+            bounds.log_ends =
+                client.resolve_with(&bounds.topic, wanted, Position::End, isolation).await?;
+
+            // The high watermark may be within a transaction that has been committed since.
+            bounds.ends = bounds.log_ends.clone();
+            if !is_until_end {
+                for (partition, end) in &mut bounds.ends {
+                    let wanted_end = bounds.wanted_ends.get(partition);
+                    *end = (*end).min(*wanted_end.ok_or(CallError::IncompleteResponse)?);
+                }
             }
+
+            if !arguments.has_end() || bounds.held_back().is_none() || Instant::now() >= deadline {
+                return Ok(bounds);
+            }
+            sleep(TRANSACTION_CHECK_INTERVAL).await;
         }
-        Ok(Bounds { topic, starts, ends, log_ends, wanted_ends })
     }
 
-    pub fn warn_if_held_back(&self) {
+    /// Says what open transactions hide before the wanted ends, if they hide anything.
+    pub fn held_back(&self) -> Option<String> {
         let mut places = Vec::new();
         let mut count = 0;
         for (partition, end) in &self.ends {
@@ -86,12 +110,12 @@ impl Bounds {
             }
         }
 
-        if count > 0 {
-            output::warn(&format!(
+        (count > 0).then(|| {
+            format!(
                 "an open transaction holds back up to {}: {}. --uncommitted prints them, and `ottla txn list` shows the transactions",
                 plural(count, "record"),
                 examples(places)
-            ));
-        }
+            )
+        })
     }
 }

@@ -24,7 +24,7 @@ use super::connection::{Brokers, Connection, is_temporary};
 use super::error::{Error, fail};
 use super::properties::{ClientProperties, Properties, invalid};
 use super::{arguments, java, print};
-use crate::consume::warn_of_missed;
+use crate::consume::gaps::Gaps;
 use crate::output;
 use crate::position::now_ms;
 use crate::signals::StopSignals;
@@ -182,6 +182,7 @@ pub fn run(matches: &ArgMatches) -> Result<(), Error> {
         let mut reader = Reader::new(client, settings);
         let done = reader.print_all(&arguments, &formatter, &mut stop).await;
         let count = reader.printed;
+        let gaps = std::mem::take(&mut reader.gaps);
         let closed = tokio::select! {
             biased;
             closed = timeout(CLOSE_MAX, reader.close()) => closed.ok(),
@@ -193,7 +194,8 @@ pub fn run(matches: &ArgMatches) -> Result<(), Error> {
             output::finish();
             std::process::exit(*signal_code);
         }
-        done.and(closed)
+        done.and(closed)?;
+        gaps.finish().or_else(|failure| fail(failure.to_string()))
     })
 }
 
@@ -215,6 +217,7 @@ struct Reader {
     printed: u64,
     /// Whether the positions are behind records that were not printed, so that they must not be committed.
     has_unprinted: bool,
+    gaps: Gaps,
 }
 
 impl Reader {
@@ -239,6 +242,7 @@ impl Reader {
             is_cut_off: false,
             printed: 0,
             has_unprinted: false,
+            gaps: Gaps::default(),
         };
         if reader.settings.isolation == Isolation::ReadUncommitted {
             reader.source.consumer().read_uncommitted();
@@ -301,7 +305,7 @@ impl Reader {
     async fn receive(&mut self, count_max: usize) -> Result<Vec<ConsumedRecord>, Error> {
         loop {
             let polled = self.poll(count_max).await;
-            warn_of_missed(self.source.consumer());
+            self.gaps.add_missed(self.source.consumer());
             self.is_cut_off =
                 polled.as_ref().is_err_and(|error| is_temporary(error) && !is_unknown_topic(error));
 
