@@ -13,6 +13,8 @@ use ottla_protocol::wire::Text;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use self::start::Beginning;
+use super::gaps::Gaps;
 use super::{Arguments, POLL_MAX, render};
 use crate::decoding::{Decoding, Shown};
 use crate::failure::Failure;
@@ -21,6 +23,8 @@ use crate::refusal::failed;
 use crate::session::Session;
 use crate::signals::StopSignals;
 use crate::table::Printer;
+
+mod start;
 
 /// Held at once. The other members need room in the window, too.
 const RECORDS_MAX: u64 = 500;
@@ -49,16 +53,23 @@ enum Written {
 
 pub async fn run(session: Session, arguments: &Arguments, group: &str) -> Result<(), Failure> {
     let decoding = arguments.decoding(&session).await?;
-    let Session { mut client, output, .. } = session;
+    let Session { mut client, admin, output, .. } = session;
+    let mut topics = Vec::new();
     for name in &arguments.topics {
         let topic = client.retry(async |client| client.topic(name).await).await;
-        topic.map_err(failed(&format!("no records of topic '{name}'")))?;
+        topics.push(topic.map_err(failed(&format!("no records of topic '{name}'")))?);
     }
+
+    let mut gaps = Gaps::default();
+    for topic in &topics {
+        Beginning { client: &mut client, admin: &admin, group, topic }.prepare(&mut gaps).await?;
+    }
+
     let mut member = ShareConsumer::new(client, group, &arguments.topics);
     let done = consume(&mut member, output, decoding, arguments, group).await;
     // All records have been accepted or given back.
     let _ = member.close().await;
-    done
+    done.and(gaps.finish())
 }
 
 async fn consume(
