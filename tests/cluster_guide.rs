@@ -83,7 +83,10 @@ impl Machines {
         let output =
             command.env("OTTLA_BROKERS", brokers.join(",")).stderr(Stdio::piped()).output();
         let output = output.unwrap();
-        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+        // A leader that has just been killed or started gives no offsets.
+        let lacks_offsets = line.starts_with("topic describe") && output.status.code() == Some(7);
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() || lacks_offsets, "{line}: {said}");
         String::from_utf8(output.stdout).unwrap()
     }
 }

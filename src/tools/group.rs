@@ -20,7 +20,7 @@ use super::failure::Failure;
 use super::output;
 use super::partitions::{self, Selection, selection};
 use super::position::{self, target};
-use super::refusal::{NOT_FOUND, OrFail, Tally, failed};
+use super::refusal::{NO_ANSWER, NOT_FOUND, OrFail, Tally, failed};
 use super::session::{Caution, Flags, Session};
 
 mod delete_offsets;
@@ -157,14 +157,14 @@ async fn list(mut session: Session) -> Result<(), Failure> {
     tally.finish()
 }
 
-/// `tally` gets an entry for each broker.
+/// `tally` gets an entry for each broker, and a failure if a coordinator has none.
 pub async fn list_groups(admin: &Admin, tally: &mut Tally) -> Result<Vec<Listed>, Failure> {
     let listing = groups::list(admin).await.or_fail("groups cannot be listed")?;
     for (node, listed) in listing.brokers {
         tally.add(listed.or_fail(&format!("groups of broker {node} cannot be listed")));
     }
-    if let Some(line) = &listing.offline {
-        output::warn(line);
+    if let Some(line) = listing.offline {
+        tally.add(Err(Failure::Request { code: NO_ANSWER, line }));
     }
     Ok(listing.items)
 }

@@ -1,6 +1,7 @@
 //! `ottla topic`: what `kafka-topics` does.
 
 use std::slice;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use ottla_admin::clients::Filter;
@@ -11,6 +12,7 @@ use ottla_admin::options::effect::TopicChange;
 use ottla_admin::topics::{Creation, NewTopic};
 use ottla_admin::visibility;
 use ottla_base::types::cold::ColdSort;
+use ottla_client::client::CallError;
 use ottla_client::client::offsets::LogRanges;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::create_partitions_request::{
@@ -20,16 +22,22 @@ use ottla_protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTo
 use ottla_protocol::messages::metadata_response::MetadataResponseTopic;
 use ottla_protocol::wire::Text;
 use serde::Serialize;
+use tokio::time::Instant;
 
 use super::client;
 use super::config::{self, Changes};
 use super::failure::Failure;
 use super::output;
 use super::pattern::Patterns;
-use super::refusal::{CHECK_FAILED, NOT_FOUND, OrFail, Tally, error_of, failed, refused};
+use super::refusal::{
+    CHECK_FAILED, NOT_FOUND, OrFail, PARTLY_DONE, Tally, error_of, failed, refused,
+};
 use super::session::{Caution, Flags, Session};
 
 mod records;
+
+/// How long `describe` waits for the offsets of a leader that answers, but does not lead yet.
+const NEW_LEADER_WAIT_MAX: Duration = Duration::from_secs(3);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -332,8 +340,15 @@ impl Describe {
         }
 
         let names = (!self.names.is_empty()).then_some(&self.names[..]);
-        let found = session.client.describe_with_ranges(names).await;
-        let (mut found, ranges) = found.map_err(failed("topics cannot be described"))?;
+        let deadline = Instant::now() + NEW_LEADER_WAIT_MAX.min(session.timeout);
+        let (mut found, ranges) = loop {
+            let found = session.client.describe_with_ranges(names).await;
+            let (found, ranges) = found.map_err(failed("topics cannot be described"))?;
+            let may_pass = matches!(ranges.error, Some(CallError::ErrorResponse { code }) if code.is_retriable());
+            if !may_pass || Instant::now() >= deadline {
+                break (found, ranges);
+            }
+        };
         found.cold_sort_by_key(name_of);
         let adding = match self.under_replicated {
             true => Adding::list(&session.admin, &cluster::of_topics(&found)).await,
@@ -365,9 +380,14 @@ impl Describe {
             let line = format!("the check failed: {} partitions match", rows.len());
             return Err(Failure::Request { code: CHECK_FAILED, line });
         }
+        let lacks_offsets = rows.iter().any(|row| row.leader.is_some() && row.end_offset.is_none());
         match ranges.error {
             // A broker that is down stays in the ISR until it is fenced.
             Some(error) if self.exit_code => Err(failed("a leader gave no offsets")(error)),
+            Some(error) if lacks_offsets => {
+                let line = format!("the output is incomplete: a leader gave no offsets: {error}");
+                Err(Failure::Request { code: PARTLY_DONE, line })
+            }
             Some(error) => {
                 output::warn(&format!("a leader gave no offsets: {error}"));
                 Ok(())

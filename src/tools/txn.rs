@@ -9,9 +9,8 @@ use ottla_config::config::unit::duration;
 use serde::Serialize;
 
 use super::failure::Failure;
-use super::output;
 use super::position::now_ms;
-use super::refusal::{OrFail, Tally};
+use super::refusal::{OrFail, PARTLY_DONE, Tally};
 use super::session::{Caution, Flags, Session};
 
 mod hanging;
@@ -97,12 +96,13 @@ pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failu
     match arguments.command {
         Command::List { older_than } => {
             let what = "transactions cannot be listed";
-            let listing = transactions::list(&session.admin, older_than).await.or_fail(what)?;
-            if let Some(line) = &listing.offline {
-                output::warn(line);
-            }
+            let mut listing = transactions::list(&session.admin, older_than).await.or_fail(what)?;
+            let offline = listing.offline.take();
             let rows = listing.of_all_brokers().or_fail(what)?;
-            session.output.rows(&["transactional_id", "state", "producer_id", "coordinator"], &rows)
+            session
+                .output
+                .rows(&["transactional_id", "state", "producer_id", "coordinator"], &rows)?;
+            offline.map_or(Ok(()), |line| Err(Failure::Request { code: PARTLY_DONE, line }))
         }
         Command::Describe { ids } => {
             let (mut states, mut tally) = (Vec::new(), Tally::default());

@@ -12,7 +12,7 @@ use super::list_groups;
 use crate::escape::visible;
 use crate::failure::Failure;
 use crate::output;
-use crate::refusal::{OrFail, Tally};
+use crate::refusal::{NO_ANSWER, OrFail, PARTLY_DONE, Tally};
 use crate::session::Session;
 use crate::table::Printer;
 
@@ -69,10 +69,30 @@ pub async fn run(mut session: Session, names: &[String], view: View) -> Result<(
             session.output.clear()?;
         }
         print(&mut session.output, &groups, view)?;
-        tally.finish()?;
-        let Some(interval) = watch else { return Ok(()) };
+        groups.iter().for_each(|group| tally.add(check_ends(group)));
+
+        let Some(interval) = watch else { return tally.finish() };
+        match tally.finish() {
+            // The next table may be whole again.
+            Err(failure) if failure.code() == PARTLY_DONE => {
+                failure.lines().iter().for_each(|line| output::warn(line));
+            }
+            finished => finished?,
+        }
         session.admin.sleep(interval).await;
     }
+}
+
+fn check_ends(measured: &GroupLag) -> Result<(), Failure> {
+    let unknown = measured.partitions().find(|(_, partition)| partition.end.is_none());
+    let Some((topic, partition)) = unknown else { return Ok(()) };
+
+    let line = format!(
+        "lag of group '{}' incomplete: no leader gave the end offset of {topic}-{}. See `ottla \
+         cluster health`",
+        measured.group.name, partition.index
+    );
+    Err(Failure::Request { code: NO_ANSWER, line })
 }
 
 fn print(output: &mut Printer, groups: &[GroupLag], view: View) -> Result<(), Failure> {
@@ -85,10 +105,6 @@ fn print(output: &mut Printer, groups: &[GroupLag], view: View) -> Result<(), Fa
         output.rows(&columns, &rows)?;
         if let Some(line) = &group.omissions {
             output::warn(&format!("group '{}': {line}", group.group.name));
-        }
-        if let Some(row) = rows.iter().find(|row| row.end.is_none()) {
-            let (topic, partition) = (&row.topic, row.partition);
-            output::warn(&format!("no leader gave the end offset of {topic}-{partition}"));
         }
     }
     // The top of a long table scrolls off the screen.

@@ -23,7 +23,6 @@ use serde::Serialize;
 use crate::escape::visible;
 use crate::failure::Failure;
 use crate::log_dirs::take_tally;
-use crate::output;
 use crate::partitions::{self, Selection, selection};
 use crate::position::{self, target};
 use crate::refusal::{NO_ANSWER, OrFail, Tally, failed, has_partitions, refused};
@@ -187,10 +186,6 @@ impl Sizes {
         let unknown_replicas: usize = rows.iter().map(|row| row.unknown_replicas).sum();
         if unknown_replicas > 0 {
             columns.extend(["unknown_partitions", "unknown_replicas"]);
-            output::warn(&format!(
-                "the sums leave out {} of unknown size",
-                plural(unknown_replicas, "replica")
-            ));
         }
         session.output.rows(&columns, &rows)?;
 
@@ -199,6 +194,11 @@ impl Sizes {
         let mut tally = take_tally(&mut dirs);
         if !names.is_empty() {
             let line = format!("no broker gave the size of {names}. See `ottla cluster health`");
+            tally.add(Err(Failure::Request { code: NO_ANSWER, line }));
+        }
+        if unknown_replicas > 0 {
+            let replicas = plural(unknown_replicas, "replica");
+            let line = format!("the sums leave out {replicas} of unknown size");
             tally.add(Err(Failure::Request { code: NO_ANSWER, line }));
         }
         tally.finish()
