@@ -309,25 +309,27 @@ def test_power_cuts_lose_nothing_that_was_acknowledged(file_system, nodes, cuts)
         assert wrong_steps_after_cuts(cluster, cuts) == {}
 
 
-def test_the_commands_for_segments_warn_of_the_journal_of_a_crashed_node():
+def test_the_commands_for_segments_fail_for_the_journal_of_a_crashed_node():
     with power_cuts.started("ext4", 1, {}) as cluster:
         [node] = cluster.nodes.values()
         data = cluster.volumes[0].root / "data"
 
-        def warning():
-            return subprocess.run([node.binary, "log", "verify", data], capture_output=True, text=True, check=True).stderr
+        def said(code):
+            verified, dumped = (subprocess.run([node.binary, "log", verb, data], capture_output=True, text=True, check=False) for verb in ("verify", "dump"))
+            assert verified.returncode == dumped.returncode == code, verified.stderr + dumped.stderr
+            return verified.stderr
 
         retried(create, cluster, "records")
         retried(Records(cluster).step, 0)
         wait_until((data / "unsynced-segments").exists)
-        assert warning() == ""
+        assert said(0) == ""
 
         node.kill()
-        assert "may be only in its journal" in warning()
+        assert "may be only in its journal" in said(7)
 
         cluster.start()
         node.stop()
-        assert warning() == ""
+        assert said(0) == ""
 
 
 def test_without_fsync_the_same_cuts_do_harm():

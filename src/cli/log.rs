@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::Subcommand;
 
 use super::failure::Failure;
+use super::refusal::PARTLY_DONE;
 use super::table::Printer;
 
 mod dump;
@@ -51,10 +52,17 @@ pub enum Command {
 
 pub fn run(command: &Command) -> Result<(), Failure> {
     let output = |json| Printer::new(json, Box::new(BufWriter::new(io::stdout())));
-    match command {
-        Command::Dump(arguments) => arguments.run(&mut output(arguments.json)),
-        Command::Verify { paths, json } => verify::run(paths, &mut output(*json)),
+    let (paths, done) = match command {
+        Command::Dump(arguments) => (&arguments.paths, arguments.run(&mut output(arguments.json))),
+        Command::Verify { paths, json } => (paths, verify::run(paths, &mut output(*json))),
+    };
+
+    let lines = segment::unreplayed_journals(paths);
+    if done.is_ok() && !lines.is_empty() {
+        return Err(Failure::Several { code: PARTLY_DONE, lines });
     }
+    lines.iter().for_each(|line| super::output::warn(line));
+    done
 }
 
 fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> Failure {

@@ -130,6 +130,7 @@ fn a_log_is_not_verified_by_a_checkpoint_that_cannot_be_read() {
     machine.run("topic create orders");
     machine.pipe("one\n", "produce orders").succeeds();
     machine.kill();
+    machine.run("storage replay --data-dir data");
     machine.run("log verify data");
 
     fs::write(machine.path("data/recovery-point-offset-checkpoint"), "0\n1\norders 0").unwrap();

@@ -55,6 +55,7 @@ fn one_filter_reads_all_formats_in_consume_the_console_and_a_dump() {
     let dump = machine.run("consume a -e --decode --json");
     machine.pipe(&dump, "produce copy --input json").succeeds();
     machine.kill();
+    machine.run("storage replay --data-dir data");
     assert!(machine.run("log dump data/copy-0 --decode").contains("payload: {\"total\":500}"));
 }
 

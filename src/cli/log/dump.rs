@@ -29,7 +29,7 @@ use crate::table::Printer;
 pub struct Arguments {
     /// Segments, snapshots of the metadata, or directories of partitions
     #[arg(required = true, value_name = "PATH")]
-    paths: Vec<PathBuf>,
+    pub paths: Vec<PathBuf>,
     /// Print the records, too; those of the metadata log are decoded
     #[arg(short, long)]
     records: bool,

@@ -13,7 +13,6 @@ use rustix::process::{FlockType, fcntl_getlk};
 
 use super::unreadable;
 use crate::failure::Failure;
-use crate::output;
 
 /// Above the largest request. A corrupt length must not take the memory.
 const BATCH_BYTES_MAX: u64 = 256 << 20;
@@ -47,28 +46,31 @@ pub fn find(paths: &[PathBuf]) -> Result<Vec<Log>, Failure> {
                 format!("{} has no segments: name a log directory, or a .log file", path.display());
             return Err(Failure::Usage(line));
         }
-        warn_of_journal(path);
         logs.extend(found);
     }
     Ok(logs)
 }
 
-/// A running node has all records in the page cache, so only a stopped one gets this warning.
-fn warn_of_journal(path: &Path) {
-    let Ok(path) = path.canonicalize() else { return };
-    let mut directories = path.ancestors().take(3);
-    let Some(directory) = directories.find(|dir| dir.join(journal::MARKER).exists()) else {
-        return;
-    };
+/// A line for each log directory of `paths` whose segments may lack records.
+pub fn unreplayed_journals(paths: &[PathBuf]) -> Vec<String> {
+    let mut lines = Vec::from_iter(paths.iter().filter_map(|path| unreplayed_journal(path)));
+    lines.dedup();
+    lines
+}
+
+/// A running node has all records in the page cache, so only a stopped one gets this line.
+fn unreplayed_journal(path: &Path) -> Option<String> {
+    let path = path.canonicalize().ok()?;
+    let directory = path.ancestors().take(3).find(|dir| dir.join(journal::MARKER).exists())?;
 
     let holder = |lock: File| fcntl_getlk(lock, &FlockType::WriteLock.into()).ok().flatten();
-    if File::open(directory.join(".lock")).ok().and_then(holder).is_none() {
-        output::warn(&format!(
+    File::open(directory.join(".lock")).ok().and_then(holder).is_none().then(|| {
+        format!(
             "{} was not shut down cleanly, and its newest records may be only in its journal. \
              Run `ottla storage replay` to have them in the segments",
             directory.display()
-        ));
-    }
+        )
+    })
 }
 
 fn below(path: &Path) -> io::Result<Vec<Log>> {
