@@ -154,6 +154,22 @@ def test_a_deleted_topic_comes_back_with_its_committed_records(new, store):
     assert "renamed" in (topics := ottla(alone.start(), "topic", "list").stdout) and "other" not in topics
 
 
+def test_a_topic_that_was_created_again_comes_back_only_from_a_named_point(new, folder):
+    node = new(folder | BACKUP).start()
+    ottla(node, "produce", "t", stdin="deleted\n")
+    next_point(folder)
+    ottla(node, "topic", "delete", "t", "--yes")
+    ottla(node, "produce", "t", stdin="later\n")
+    next_point(folder)
+
+    restore = ["restore", *source(folder), "--topic", "t", "--as"]
+    points = re.findall(r"--point (\d+)", ottla(node, *restore, "copy", code=4).stderr)
+    assert [row["topic"] for row in rows(node, "topic", "list")] == ["t"]
+    for point, value in zip(points, ("deleted", "later"), strict=True):
+        ottla(node, *restore, value, "--point", point)
+        assert ottla(node, "consume", value, "-e").stdout == f"{value}\n"
+
+
 @pytest.mark.parametrize(("page", "expected"), [("tiers", "\nfirst click\n"), ("backup", "\nfirst order\n")])
 def test_the_commands_of_the_manual(page, expected, tmp_path):
     blocks = re.findall(r"```sh\n(.*?)```", (brokers.ROOT / f"docs/{page}.md").read_text(), re.DOTALL)

@@ -50,7 +50,9 @@ pub fn choice_failure(error: ChoiceError) -> Failure {
         ChoiceError::Store(error) => store_failure(error),
         ChoiceError::NotFound(line) => not_found(line),
         ChoiceError::Unreadable(line) => Failure::Data(line),
-        ChoiceError::StepBack(line) => Failure::Request { code: CONFLICT, line },
+        ChoiceError::StepBack(line) | ChoiceError::Ambiguous(line) => {
+            Failure::Request { code: CONFLICT, line }
+        }
     }
 }
 

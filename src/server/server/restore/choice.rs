@@ -41,6 +41,9 @@ pub enum ChoiceError {
     /// Only an older point than the flags mean could be restored.
     #[error("{0}")]
     StepBack(String),
+    /// The points have several topics of the wanted name.
+    #[error("{0}")]
+    Ambiguous(String),
 }
 
 /// Tells the user what happens during a choice.
@@ -221,7 +224,7 @@ impl Selector {
                     steps_back.push(format!("no restore point has a topic '{name}'"));
                     return Err(ChoiceError::NotFound(steps_back.join("; ")));
                 };
-                points.warn_of_earlier_topic(&found, name, reporter).await?;
+                points.check_has_one_topic(&found, name, reporter).await?;
                 found
             }
             _ => points.read(last).await?,
@@ -382,8 +385,8 @@ impl Points {
         Ok(TopicSearch { found: None, unseen })
     }
 
-    /// A client may have created a deleted topic again.
-    async fn warn_of_earlier_topic(
+    /// A client may have created a deleted topic again. Its name then does not say which is meant.
+    async fn check_has_one_topic(
         &self,
         reader: &PointReader,
         name: &str,
@@ -397,11 +400,13 @@ impl Points {
                 self.last_with_topic(reader.point.clone(), name, id, reporter).await?.found
         {
             let last = earlier.point.id;
-            (reporter.on_warning)(&format!(
-                "an earlier topic '{name}' was deleted after {}; --point {} restores that one",
+            return Err(ChoiceError::Ambiguous(format!(
+                "an earlier topic '{name}' was deleted after {}, and created again. Nothing was \
+                 changed; choose --point {} for the deleted topic, or --point {} for the later one",
                 name_of(last),
-                last.number
-            ));
+                last.number,
+                reader.point.id.number
+            )));
         }
         Ok(())
     }
