@@ -170,6 +170,18 @@ def test_a_topic_that_was_created_again_comes_back_only_from_a_named_point(new, 
         assert ottla(node, "consume", value, "-e").stdout == f"{value}\n"
 
 
+def test_a_restored_topic_inherits_no_limit_of_its_size(new, folder):
+    old = new(folder | BACKUP).start()
+    ottla(old, "produce", "t", stdin="kept\n")
+    next_point(folder)
+
+    small = new({"log.retention.bytes": 0, "log.retention.check.interval.ms": 200}).start()
+    ottla(small, "restore", *source(folder), "--topic", "t")
+    ottla(small, "produce", "control", stdin="deleted\n")
+    wait_until(lambda: ottla_json(small, "topic", "offsets", "control")["start_offset"] == 1)
+    assert ottla(small, "consume", "t", "-e").stdout == "kept\n"
+
+
 @pytest.mark.parametrize(("page", "expected"), [("tiers", "\nfirst click\n"), ("backup", "\nfirst order\n")])
 def test_the_commands_of_the_manual(page, expected, tmp_path):
     blocks = re.findall(r"```sh\n(.*?)```", (brokers.ROOT / f"docs/{page}.md").read_text(), re.DOTALL)

@@ -55,7 +55,9 @@ pub async fn restore(session: Session, copy: &TopicCopy<'_>) -> Result<(), Failu
         output.object(&json!({"point": id.number, "time_ms": id.time_ms, "topic": new, "records": records, "missing": missing}))?;
     }
     let restored = format!("{} of {}", plural(records, "record"), name_of(id));
-    output.text(&format!("Restored {restored} into topic {new}, with retention.ms=-1."))?;
+    output.text(&format!(
+        "Restored {restored} into topic {new}, with retention.ms=-1 and retention.bytes=-1."
+    ))?;
     fail_if_any(&missing)
 }
 

@@ -36,8 +36,9 @@ const RECORD_OVERHEAD_BYTES: usize = 80;
 const LETTER_HEADER_BYTES_MAX: i32 = 320;
 
 /// With these the old records are neither refused, stamped again, nor deleted at once.
-const OPTIONS: [(&str, &str); 3] = [
+const OPTIONS: [(&str, &str); 4] = [
     ("retention.ms", "-1"),
+    ("retention.bytes", "-1"),
     ("message.timestamp.type", "CreateTime"),
     ("message.timestamp.before.max.ms", "9223372036854775807"),
 ];
