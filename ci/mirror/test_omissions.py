@@ -236,5 +236,5 @@ def test_a_retired_broker_of_the_source_is_only_a_warning(keep, copy, new_mirror
     login = sources.password_login("SASL_PLAINTEXT", "SCRAM-SHA-512", topic, "secret")
     mirror = new_mirror(source.at("SASL"), copy.address, login).start(topic)
     mirror.wait_for_round(topic)
-    assert "Describe on __consumer_offsets" in mirror.ask("promote", topic).stderr
+    assert "Describe on __consumer_offsets" in mirror.ask("promote", topic, "--groups", topic).stderr
     assert topics.commits(copy, topic, topic) == [(6, "")]

@@ -76,6 +76,12 @@ pub(super) enum Note {
 impl Groups {
     /// Sentences on what `patterns` were meant to select at the source, and do not.
     pub(super) fn omissions(&self, patterns: &Patterns) -> Vec<String> {
+        let mut omissions = self.unused_patterns(patterns);
+        omissions.extend(self.forbidden_groups(patterns));
+        omissions
+    }
+
+    pub(super) fn unused_patterns(&self, patterns: &Patterns) -> Vec<String> {
         let queues = self.queues.iter().map(|queue| &queue.name);
         let names = self.by_name.keys().chain(queues).chain(&self.forbidden);
 
@@ -86,16 +92,18 @@ impl Groups {
                  there. Only * stands for other text"
             ));
         }
+        omissions
+    }
 
+    pub(super) fn forbidden_groups(&self, patterns: &Patterns) -> Option<String> {
         let forbidden =
             examples(self.forbidden.iter().filter(|name| patterns.selects(name)).cloned());
-        if !forbidden.is_empty() {
-            omissions.push(format!(
+        (!forbidden.is_empty()).then(|| {
+            format!(
                 "the offsets of these groups are not copied, because the user lacks Describe on \
-                 them at the source: {forbidden}"
-            ));
-        }
-        omissions
+                 them at the source: {forbidden}. Allow that, or leave them out with --groups"
+            )
+        })
     }
 }
 

@@ -6,16 +6,19 @@ use super::{Finding, Moment, Survey};
 use crate::client::fetch::EARLIEST;
 use crate::client::group::share_offsets::{ShareOffsets, describe_request, read_offsets};
 use crate::client::offsets::Isolation;
+use crate::coordinators::Coordinators;
 use crate::groups::Listed;
 use crate::mirror::groups::{self, Group, GroupReader, Groups};
 use crate::mirror::rounds::Ends;
 use crate::mirror::trouble::{Failed, Step};
 use crate::mirror::{Clusters, Patterns, requests};
 use crate::offsets::Offsets;
+use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::Text;
+use crate::security::acl::{AclFilter, ResourceType};
 use crate::types::shell;
 use crate::words::examples;
-use crate::{Admin, Error, only};
+use crate::{Admin, Error, acls, only};
 
 /// How a group of the copy stands to its namesake at the source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,7 +60,14 @@ pub(super) async fn compare(
     let groups = by_standing.into_iter();
     let mut findings =
         Vec::from_iter(groups.map(|(standing, names)| standing.finding(&names.join(", "))));
-    findings.extend(there.omissions(copied).into_iter().map(Finding::differs));
+    findings.extend(there.unused_patterns(copied).into_iter().map(Finding::differs));
+    // A group without its offsets begins where its `auto.offset.reset` says.
+    findings.extend(there.forbidden_groups(copied).map(Finding::loses));
+    // Only a promotion asks, because the source logs each request that it denies.
+    if moment == Moment::AfterLastRound {
+        let hidden = of_hidden_groups(source, copied).await;
+        findings.extend(hidden.map_err(|error| Step::ReadSourceGroups.failed(error))?);
+    }
     if there.may_lack_some {
         findings.push(Finding::unchecked(
             "the groups of a broker of the source that is down, or retired and still registered. \
@@ -72,10 +82,46 @@ pub(super) async fn compare(
                 findings.push(Finding::differs(finding.text))
             }
             Ok(finding) => findings.extend(finding),
+            Err(failed) if copied.selects(&queue.name) => findings.push(Finding::loses(format!(
+                "a share group may have waiting jobs, which it would skip here: {failed}"
+            ))),
             Err(failed) => findings.push(Finding::unchecked(format!("queue {failed}"))),
         }
     }
     Ok(findings)
+}
+
+/// To a user without Describe on the cluster, the source does not even list the groups that the
+/// user may not describe. So this asks for each pattern as if it were the name of a group: only a
+/// rule for all that the pattern stands for allows that.
+async fn of_hidden_groups(source: &Admin, copied: &Patterns) -> Result<Option<Finding>, Error> {
+    let few = AclFilter { resource_type: ResourceType::Cluster, ..acls::ALL };
+    match acls::describe(source, &[few]).await {
+        Ok(_) => return Ok(None),
+        Err(error) if error.is(ErrorCode::SecurityDisabled) => return Ok(None),
+        Err(error) if error.is_transient() => return Err(error),
+        Err(_) => {}
+    }
+
+    let mut denied = Vec::new();
+    for pattern in &copied.0 {
+        match Coordinators::Groups.find(source, pattern).await {
+            Err(error) if error.is(ErrorCode::GroupAuthorizationFailed) => {
+                denied.push(format!("'{pattern}'"));
+            }
+            // The source checks the right before it looks for the coordinator.
+            Ok(_) | Err(Error::Refused { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+
+    Ok((!denied.is_empty()).then(|| {
+        Finding::loses(format!(
+            "the user lacks Describe on groups that match {}, so the source hides them, and their \
+             offsets are not copied. Allow that, or name only the wanted groups with --groups",
+            examples(denied)
+        ))
+    }))
 }
 
 impl Standing {
