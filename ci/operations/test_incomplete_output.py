@@ -114,7 +114,7 @@ def test_lists_fail_while_a_broker_has_a_part_of_them(keep, tmp_path):
     Producer({"bootstrap.servers": first.address, "transactional.id": "shop"}).init_transactions(60)
 
     group = next(row["group"] for row in rows(first, "group", "list") if row["coordinator"] != 3)
-    commands = [["group", "list"], ["group", "lag"], ["group", "lag", group], ["queue", "list"], ["txn", "list"], ["topic", "sizes", "triple"]]
+    commands = [["group", "list"], ["group", "lag"], ["group", "lag", group], ["queue", "list"], ["txn", "list"], ["topic", "sizes", "triple"], ["cluster", "disks"]]
     for command in commands:
         wait_until(lambda command=command: ottla(first, *command, code=None).returncode == 0)
 

@@ -12,7 +12,7 @@ use super::reassignments::Pace;
 use crate::failure::Failure;
 use crate::log_dirs::take_tally;
 use crate::output;
-use crate::refusal::{OrFail, error_of};
+use crate::refusal::{NO_ANSWER, OrFail, error_of};
 use crate::session::{Caution, Session};
 
 const BROKER_COLUMNS: [&str; 3] = ["broker", "address", "state"];
@@ -99,10 +99,13 @@ pub async fn disks(mut session: Session) -> Result<(), Failure> {
         "strays",
     ];
     session.output.rows(&columns, &rows)?;
+
+    let mut tally = take_tally(&mut found);
     for broker in brokers.iter().filter(|broker| broker.is_fenced) {
-        output::warn(&format!("broker {} is fenced, so its disks are not shown", broker.id));
+        let line = format!("broker {} is fenced, so its disks are not shown", broker.id);
+        tally.add(Err(Failure::Request { code: NO_ANSWER, line }));
     }
-    take_tally(&mut found).finish()
+    tally.finish()
 }
 
 impl Decommission {
