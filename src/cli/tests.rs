@@ -130,7 +130,7 @@ async fn a_topic_from_its_creation_to_its_end() {
     assert!(said.starts_with("topic 'orders' not created: TOPIC_ALREADY_EXISTS (36)"), "{said}");
     assert_eq!(broker.run("topic create orders --if-not-exists").await, "");
     let (code, said) = broker.fail("topic create more -r 3").await;
-    assert!(code == 1 && said.ends_with("try --replication-factor 1"), "{said}");
+    assert!(code == 1 && said.ends_with("start more brokers, or choose fewer replicas"), "{said}");
 
     let expected = "\
 TOPIC   PARTITIONS  REPLICATION FACTOR  UNDER REPLICATED  UNAVAILABLE

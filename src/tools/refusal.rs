@@ -162,7 +162,7 @@ fn advice(code: ErrorCode) -> Option<&'static str> {
         ErrorCode::GroupIdNotFound => "`ottla group list` shows the existing groups",
         ErrorCode::TopicAlreadyExists => "--if-not-exists ignores this",
         ErrorCode::InvalidReplicationFactor => {
-            "A topic cannot have more replicas than there are brokers: try --replication-factor 1"
+            "A topic cannot have more replicas than there are brokers: start more brokers, or choose fewer replicas"
         }
         ErrorCode::NonEmptyGroup
         | ErrorCode::UnknownMemberId
