@@ -2,6 +2,7 @@
 
 import copy
 import hashlib
+import itertools
 import json
 import random
 import re
@@ -10,6 +11,8 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from schema_registry import java_command
+
+from .altered_values import alters_values
 
 # A source is {text, imports: [{name, text}]}, and a pair is {old, new}: two sources.
 # An answer is {old, new, backward, forward}. Its `old` and `new` have the texts by form, and are empty for an invalid
@@ -253,6 +256,18 @@ def type_places(holder: Json, key: int | str) -> Iterator[tuple[Json, Any]]:
             yield from type_places(field, "type")
 
 
+def logical_pairs() -> dict[str, Json]:
+    """Changes among logical types, which few generated pairs have."""
+    decimals = [{"type": "bytes", "logicalType": "decimal", "precision": precision, "scale": scale} for precision, scale in [(9, 2), (9, 4), (12, 2)]]
+    times = [{"type": "long", "logicalType": name} for name in ["timestamp-millis", "timestamp-nanos", "own"]]
+    families: list[list[Json]] = [[*decimals, "bytes"], [*times, {"type": "int", "logicalType": "date"}], [{"type": "string", "logicalType": "uuid"}, "string"]]
+
+    def source(kind: Json) -> Json:
+        return {"text": json.dumps({"type": "record", "name": "R", "fields": [{"name": "a", "type": ["null", kind]}]}), "imports": []}
+
+    return {f"{old} to {new}": {"old": source(old), "new": source(new)} for family in families for old, new in itertools.combinations(family, 2)}
+
+
 def generate(seeds: range) -> dict[int, Json]:
     return {seed: Generator(seed).pair() for seed in seeds}
 
@@ -264,7 +279,7 @@ def java_answers(pairs: list[Json]) -> list[Json]:
     return [json.loads(line) for line in output.splitlines()]
 
 
-def differences(pairs: dict[int, Json], answers: list[Json], backend: Backend) -> Iterator[str]:
+def differences(pairs: dict[Any, Json], answers: list[Json], backend: Backend) -> Iterator[str]:
     """Where the backend disagrees with Java's answers."""
     for (seed, pair), java in zip(pairs.items(), answers, strict=True):
         own = backend(pair)
@@ -274,8 +289,15 @@ def differences(pairs: dict[int, Json], answers: list[Json], backend: Backend) -
             for difference in text_differences(java[side], own[side]):
                 yield f"seed {seed}, {side}: {difference}\n  of {pair[side]}"
         for verdict in ("backward", "forward"):
-            if java.get(verdict) != own.get(verdict):
-                yield f"seed {seed}, {verdict}: Java {java.get(verdict)}, the backend {own.get(verdict)}\n  of {pair}"
+            expected = False if is_refused_only_by_registry(java, verdict) else java.get(verdict)
+            if own.get(verdict) != expected:
+                yield f"seed {seed}, {verdict}: Java {java.get(verdict)}, expected {expected}, the backend {own.get(verdict)}\n  of {pair}"
+
+
+def is_refused_only_by_registry(java: Json, verdict: str) -> bool:
+    """Whether Java accepts a change that alters values."""
+    reader, writer = ("new", "old") if verdict == "backward" else ("old", "new")
+    return bool(java.get(verdict)) and alters_values(java[reader]["resolved"], java[writer]["resolved"])
 
 
 def is_refused_only_by_oracle(java: Json, own: Json) -> bool:

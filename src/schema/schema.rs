@@ -165,10 +165,10 @@ impl Schema {
         }
     }
 
+    /// Changes of a JSON Schema that pass `cannot_read` by custom. They alter no value, but a record
+    /// of the writer may be invalid for this schema.
     pub fn doubts(&self, writer: &Schema, roles: Roles<'_>) -> Vec<Finding> {
         match (&self.0, &writer.0) {
-            (Parsed::Avro(own), Parsed::Avro(other)) => own.doubts(other, roles),
-            (Parsed::Protobuf(own), Parsed::Protobuf(other)) => own.doubts(other, roles),
             (Parsed::Json(own), Parsed::Json(other)) => own.doubts(other, roles),
             _ => Vec::new(),
         }

@@ -121,6 +121,28 @@ fn a_wrong_default_and_an_unresolved_ref_are_registered_with_a_warning() {
 }
 
 #[test]
+fn a_change_that_alters_values_is_refused_at_each_level_but_none() {
+    let machine = Machine::with_open_node("");
+    let decimal = |scale: u32| {
+        json!({"type": "bytes", "logicalType": "decimal", "precision": 10, "scale": scale})
+            .to_string()
+    };
+    register(&machine, "prices", "old.avsc", &decimal(2));
+    fs::write(machine.path("new.avsc"), decimal(4)).unwrap();
+
+    for level in ["BACKWARD", "FORWARD", "FULL_TRANSITIVE"] {
+        machine.run(&format!("schema level prices --set {level}"));
+        assert_eq!(machine.try_run("schema check prices new.avsc").code, Some(10), "{level}");
+
+        let refused = machine.try_run("schema register prices new.avsc");
+        assert!(refused.code != Some(0) && refused.stderr.contains("scale 4"), "{refused:?}");
+    }
+
+    machine.run("schema level prices --set NONE");
+    machine.run("schema register prices new.avsc");
+}
+
+#[test]
 fn a_topic_validates_ids_or_payloads_or_only_counts() {
     let machine = Machine::with_open_node("");
     machine.run("topic create orders -c confluent.value.schema.validation=true");

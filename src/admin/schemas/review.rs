@@ -40,7 +40,7 @@ pub struct Review {
     pub is_compatible: bool,
     /// Why not.
     pub messages: Vec<String>,
-    /// What the registry accepts: a flaw of the schema, and changes of the meaning of values.
+    /// What the registry accepts: a flaw of the schema, and rules that old records may break.
     pub warnings: Vec<String>,
     /// `None` for a new subject.
     pub latest_version: Option<i32>,

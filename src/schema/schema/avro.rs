@@ -64,10 +64,6 @@ impl Dialect for Avro {
         findings::cannot_read(&self.schema, &writer.schema, roles)
     }
 
-    fn doubts(&self, writer: &Self, roles: Roles<'_>) -> Vec<Finding> {
-        findings::doubts(&self.schema, &writer.schema, roles)
-    }
-
     fn decode(
         &self,
         payload: &[u8],

@@ -36,6 +36,16 @@ pub struct JsonSchema {
     library: Library,
 }
 
+impl JsonSchema {
+    /// What passes by custom, although a record of the writer may be invalid for this schema.
+    pub(super) fn doubts(&self, writer: &Self, roles: Roles<'_>) -> Vec<Finding> {
+        if !self.cannot_read(writer, roles, Policy::Strict).is_empty() {
+            return Vec::new();
+        }
+        compare::findings(self, writer, roles, Tolerance::Exact)
+    }
+}
+
 impl Dialect for JsonSchema {
     fn parse(text: &str, imports: &[Import], strictness: Strictness) -> Result<Self, Invalid> {
         let json = Json::parse(checked_text(text)?, Comments::Refused)?;
@@ -79,14 +89,6 @@ impl Dialect for JsonSchema {
             Policy::Lenient => Tolerance::Lenient,
         };
         compare::findings(self, writer, roles, tolerance)
-    }
-
-    /// What passes by custom, although a record of the writer may be invalid for this schema.
-    fn doubts(&self, writer: &Self, roles: Roles<'_>) -> Vec<Finding> {
-        if !self.cannot_read(writer, roles, Policy::Strict).is_empty() {
-            return Vec::new();
-        }
-        compare::findings(self, writer, roles, Tolerance::Exact)
     }
 
     fn decode(

@@ -119,13 +119,9 @@ pub trait Dialect: fmt::Debug + Send + Sync + Sized {
     /// The full name of the record or message, or a JSON Schema's `title`, for the strategies that name subjects by it.
     fn record_name(&self, message: &[u32]) -> Option<String>;
 
-    /// Empty if this schema reads all that `writer` may write. A comparison beyond its budget is a finding.
+    /// Empty if this schema reads all that `writer` may write, and reads it as the same values.
+    /// A comparison beyond its budget is a finding.
     fn cannot_read(&self, writer: &Self, roles: Roles<'_>, policy: Policy) -> Vec<Finding>;
-
-    /// Changes that pass `cannot_read`, and change the meaning of values.
-    fn doubts(&self, _writer: &Self, _roles: Roles<'_>) -> Vec<Finding> {
-        Vec::new()
-    }
 
     /// Appends the payload as compact JSON. It must end exactly. After an error `json` may have a part of it.
     fn decode(

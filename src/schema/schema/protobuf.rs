@@ -88,11 +88,7 @@ impl Dialect for Protobuf {
     }
 
     fn cannot_read(&self, writer: &Self, roles: Roles<'_>, _policy: Policy) -> Vec<Finding> {
-        compare::compare(self, writer, roles).refusals
-    }
-
-    fn doubts(&self, writer: &Self, roles: Roles<'_>) -> Vec<Finding> {
-        compare::compare(self, writer, roles).doubts
+        compare::findings(self, writer, roles)
     }
 
     fn decode(

@@ -10,11 +10,11 @@ pub(super) fn cannot_read(reader: &Schema, writer: &Schema, roles: Roles<'_>) ->
         Ok(pairs) => pairs,
         Err(TooComplex) => return vec![too_complex(reader, roles)],
     };
+    let wording = Wording { reader, writer, roles };
     if pairs[0].is_readable {
-        return Vec::new();
+        return wording.altered_values(&pairs);
     }
 
-    let wording = Wording { reader, writer, roles };
     let visits = walk(&pairs, |pair| !pair.is_readable);
     let defects = visits.iter().enumerate().flat_map(|(place, visit)| {
         pairs[visit.part.pair].defects.iter().map(move |defect| (place, *defect))
@@ -31,18 +31,6 @@ pub(super) fn cannot_read(reader: &Schema, writer: &Schema, roles: Roles<'_>) ->
     let findings: Vec<Finding> = findings.collect();
     assert!(!findings.is_empty(), "each pair that is not readable leads to a defect");
     findings
-}
-
-pub(super) fn doubts(reader: &Schema, writer: &Schema, roles: Roles<'_>) -> Vec<Finding> {
-    // `cannot_read` reports a comparison beyond its budget.
-    let Ok(pairs) = resolve(reader, writer) else { return Vec::new() };
-
-    let wording = Wording { reader, writer, roles };
-    let visits = walk(&pairs, |pair| pair.is_readable || !pair.parts.is_empty());
-    let findings = visits.iter().enumerate().filter_map(|(place, visit)| {
-        wording.doubt(&pairs[visit.part.pair], || reader.path(fields_outwards(&visits, place)))
-    });
-    findings.take(FINDINGS_MAX).collect()
 }
 
 struct Visit<'a> {
@@ -146,19 +134,31 @@ impl Wording<'_> {
         Finding { path, problem, remedy }
     }
 
-    fn doubt(&self, pair: &Pair<'_>, path: impl FnOnce() -> String) -> Option<Finding> {
+    /// The values that the reader resolves, and takes for other ones than were written.
+    fn altered_values(&self, pairs: &[Pair<'_>]) -> Vec<Finding> {
+        let visits = walk(pairs, |pair| pair.is_readable);
+        let findings = visits.iter().enumerate().filter_map(|(place, visit)| {
+            let path = || self.reader.path(fields_outwards(&visits, place));
+            self.altered_value(&pairs[visit.part.pair], path)
+        });
+        findings.take(FINDINGS_MAX).collect()
+    }
+
+    fn altered_value(&self, pair: &Pair<'_>, path: impl FnOnce() -> String) -> Option<Finding> {
         let Roles { reader, writer } = self.roles;
         let own = &self.reader[pair.reader];
         let written = &self.writer[pair.writer];
         let has_union =
             matches!(own.kind, Kind::Union(_)) || matches!(written.kind, Kind::Union(_));
-        let is_same = match (own.logical, written.logical) {
+        let keeps_values = match (own.logical, written.logical) {
+            // Some readers round a decimal to their own precision.
             (Some(Logical::Decimal(own)), Some(Logical::Decimal(written))) => {
-                own.scale == written.scale
+                own.scale == written.scale && own.precision >= written.precision
             }
+            (None, Some(Logical::Uuid)) => matches!(written.kind, Kind::String),
             (own, written) => own == written,
         };
-        if is_same || has_union || !pair.is_readable {
+        if keeps_values || has_union {
             return None;
         }
 

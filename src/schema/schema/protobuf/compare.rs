@@ -1,7 +1,7 @@
 //! Whether one schema reads the records of another. Fields are matched by number, and messages by name.
 //!
 //! An imported message may move to another package, because no record names it. A pair of messages is
-//! compared once.
+//! compared once. A change that can be parsed is refused, too, if a value is then read as another.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -9,16 +9,10 @@ use prost_reflect::prost_types::field_descriptor_proto::{Label, Type};
 
 use super::Protobuf;
 use super::names::{join, keyword};
-use super::types::{Field, Message, Types, is_number};
+use super::types::{Enum, Field, Message, Types, is_number};
 use crate::schema::model::{COMPARISON_STEPS_MAX, FINDINGS_MAX, Finding, Roles};
 
 const NEW_NUMBER: &str = "keep the field as it was, and add another with a new number";
-
-#[derive(Default)]
-pub(super) struct Verdict {
-    pub refusals: Vec<Finding>,
-    pub doubts: Vec<Finding>,
-}
 
 struct Comparison<'a> {
     reader: &'a Types,
@@ -28,7 +22,9 @@ struct Comparison<'a> {
     queue: VecDeque<Pair<'a>>,
     /// The reader's name and the writer's.
     queued: BTreeSet<[&'a str; 2]>,
-    verdict: Verdict,
+    /// The result of `altered_value` for each pair of the reader's and the writer's enums so far.
+    altered_values: BTreeMap<[usize; 2], Option<&'a str>>,
+    findings: Vec<Finding>,
 }
 
 struct Pair<'a> {
@@ -44,14 +40,15 @@ enum Origin {
     Field(u32),
 }
 
-pub(super) fn compare(reader: &Protobuf, writer: &Protobuf, roles: Roles<'_>) -> Verdict {
+pub(super) fn findings(reader: &Protobuf, writer: &Protobuf, roles: Roles<'_>) -> Vec<Finding> {
     let mut comparison = Comparison {
         reader: &reader.types,
         writer: &writer.types,
         roles,
         queue: VecDeque::new(),
         queued: BTreeSet::new(),
-        verdict: Verdict::default(),
+        altered_values: BTreeMap::new(),
+        findings: Vec::new(),
     };
     if reader.package != writer.package {
         let shown =
@@ -59,7 +56,7 @@ pub(super) fn compare(reader: &Protobuf, writer: &Protobuf, roles: Roles<'_>) ->
         let problem =
             comparison.differs("the package", &shown(&reader.package), &shown(&writer.package));
         comparison.refuse("package", problem, "keep the package, or use a new subject");
-        return comparison.verdict;
+        return comparison.findings;
     }
 
     // The entry of a map comes and goes with its field.
@@ -94,7 +91,7 @@ pub(super) fn compare(reader: &Protobuf, writer: &Protobuf, roles: Roles<'_>) ->
             }
         }
     }
-    comparison.verdict
+    comparison.findings
 }
 
 impl<'a> Comparison<'a> {
@@ -106,6 +103,19 @@ impl<'a> Comparison<'a> {
 
     fn message(&mut self, read: &'a Message, written: &'a Message) {
         let Roles { reader, writer } = self.roles;
+        let names_of = |message: &'a Message| -> BTreeSet<&str> {
+            message.fields.iter().map(|field| field.name.as_str()).collect()
+        };
+        let read_names = names_of(read);
+        let written_names = names_of(written);
+
+        // A field may get a new name. If both schemas have both names, the fields were renumbered.
+        let has_changed_places = |field: &Field, old: &Field| {
+            field.name != old.name
+                && written_names.contains(&*field.name)
+                && read_names.contains(&*old.name)
+        };
+
         for field in &read.fields {
             let path = join(&read.name, &field.name);
             let old = written.field(field.number);
@@ -118,6 +128,13 @@ impl<'a> Comparison<'a> {
                     "keep the same required fields, and make new ones optional",
                 );
             } else if let Some(old) = old {
+                if has_changed_places(field, old) {
+                    let what = format!("field {}", field.number);
+                    let problem = self.differs(&what, &field.name, &old.name);
+                    let problem = problem + ", so one field is read as another";
+                    self.refuse(&path, problem, "keep the number of each field");
+                    continue;
+                }
                 self.labels(&path, field, old);
                 self.field_types(&path, field, old);
             }
@@ -144,7 +161,7 @@ impl<'a> Comparison<'a> {
         if is_number(read.kind) && read.label.is_some() && written.label.is_some() {
             self.refuse(path, problem, NEW_NUMBER);
         } else if written.is_repeated() {
-            self.doubt(path, problem + ", so values can be lost");
+            self.refuse(path, problem + ", so values can be lost", NEW_NUMBER);
         }
     }
 
@@ -162,7 +179,25 @@ impl<'a> Comparison<'a> {
         }
     }
 
+    fn enums(&mut self, path: &str, read: &Field, written: &Field) {
+        let own = &self.reader.enums[read.target];
+        let old = &self.writer.enums[written.target];
+        let known = self.altered_values.entry([read.target, written.target]);
+        let Some(name) = *known.or_insert_with(|| altered_value(own, old)) else { return };
+
+        let Roles { reader, writer } = self.roles;
+        let problem = format!(
+            "{writer} writes {name} as {}, which is another value of the enum {} in {reader}",
+            old.numbers[name], own.name
+        );
+        self.refuse(path, problem, "keep the enum, and the number of each of its values");
+    }
+
     fn value_types(&mut self, path: &str, read: &Field, written: &Field) {
+        if read.kind == Type::Enum && written.kind == Type::Enum {
+            return self.enums(path, read, written);
+        }
+
         let read_type = type_name(self.reader, read);
         let written_type = type_name(self.writer, written);
         let message = self.writer.message_of(written);
@@ -181,7 +216,7 @@ impl<'a> Comparison<'a> {
         if message.is_some() || family(read.kind) != family(written.kind) {
             self.refuse(path, problem, NEW_NUMBER);
         } else if !holds_all(read.kind, written.kind) {
-            self.doubt(path, problem + ", so some values are read as others");
+            self.refuse(path, problem + ", so some values are read as others", NEW_NUMBER);
         }
     }
 
@@ -240,24 +275,27 @@ impl<'a> Comparison<'a> {
     }
 
     fn refuse(&mut self, path: &str, problem: String, remedy: &str) {
-        if self.verdict.refusals.len() < FINDINGS_MAX {
-            self.verdict.refusals.push(Finding {
+        if self.findings.len() < FINDINGS_MAX {
+            self.findings.push(Finding {
                 path: path.to_owned(),
                 problem,
                 remedy: remedy.to_owned(),
             });
         }
     }
+}
 
-    fn doubt(&mut self, path: &str, problem: String) {
-        if self.verdict.doubts.len() < FINDINGS_MAX {
-            self.verdict.doubts.push(Finding {
-                path: path.to_owned(),
-                problem,
-                remedy: NEW_NUMBER.to_owned(),
-            });
-        }
-    }
+/// The name of a value of the writer's enum that the reader takes for another.
+///
+/// Values may be added to an enum, removed and renamed. An enum of another name may be about
+/// something else, so it must have each of the writer's values.
+fn altered_value<'a>(read: &Enum, written: &'a Enum) -> Option<&'a str> {
+    let is_same_enum = read.name == written.name;
+    let is_kept =
+        |name: &str, number: &i32| read.numbers.get(name).map_or(is_same_enum, |own| own == number);
+
+    let mut values = written.numbers.iter();
+    values.find(|(name, number)| !is_kept(name, number)).map(|(name, _)| name.as_str())
 }
 
 /// One type for all that share an encoding.

@@ -85,21 +85,35 @@ fn a_comparison_beyond_its_budget_is_a_finding() {
 }
 
 #[test]
-fn another_logical_type_or_scale_passes_with_a_doubt() {
-    let schema = |precision: u32, scale: u32, unit: &str| {
-        let price = format!(
+fn a_logical_type_that_alters_values_is_refused() {
+    let decimal = |precision: u32, scale: u32| {
+        format!(
             "{{'type':'bytes','logicalType':'decimal','precision':{precision},'scale':{scale}}}"
-        );
-        let at = format!("['null',{{'type':'long','logicalType':'timestamp-{unit}'}}]");
-        parsed(&record("R", &format!("{},{}", field("price", &price), field("at", &at))))
+        )
     };
-    let old = schema(9, 2, "millis");
-    let new = schema(9, 3, "micros");
+    let logical = |kind: &str, name: &str| format!("{{'type':'{kind}','logicalType':'{name}'}}");
+    let millis = logical("long", "timestamp-millis");
 
-    assert_eq!(new.cannot_read(&old, ROLES, Policy::Strict), []);
-    let paths: Vec<String> = new.doubts(&old, ROLES).into_iter().map(|doubt| doubt.path).collect();
-    assert_eq!(paths, ["R.price", "R.at"]);
-    assert_eq!(schema(12, 2, "millis").doubts(&old, ROLES), []);
+    for (old, new, is_refused) in [
+        (decimal(9, 2), decimal(9, 3), true),
+        (decimal(9, 2), decimal(8, 2), true),
+        (decimal(9, 2), decimal(12, 2), false),
+        (decimal(9, 2), "'bytes'".to_owned(), true),
+        (millis.clone(), logical("long", "timestamp-micros"), true),
+        (millis.clone(), logical("long", "local-timestamp-millis"), true),
+        (logical("int", "date"), millis.clone(), true),
+        ("'long'".to_owned(), millis, true),
+        ("'string'".to_owned(), logical("string", "uuid"), true),
+        (logical("string", "uuid"), "'string'".to_owned(), false),
+    ] {
+        for place in ["T", "['null',T]", "{'type':'map','values':{'type':'array','items':T}}"] {
+            let schema = |kind: &str| record("R", &field("a", &place.replace('T', kind)));
+            let found = findings(&schema(&new), &schema(&old));
+
+            let paths = Vec::from_iter(found.iter().map(|finding| finding.path.as_str()));
+            assert_eq!(paths, Vec::from_iter(is_refused.then_some("R.a")), "{old} {new} {place}");
+        }
+    }
 }
 
 #[test]

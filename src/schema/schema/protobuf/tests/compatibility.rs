@@ -19,10 +19,10 @@ fn paths(old: &str, new: &str) -> String {
 #[test]
 fn each_rule_of_compatibility_holds() {
     for [old, new, expected] in [
-        ["int32 a = 1; bool b = 2;", "E renamed = 1; N c = 3; message O {}", ""],
+        ["E a = 1; bool b = 2;", "int32 renamed = 1; N c = 3; message O {}", ""],
         [
             "sint32 a = 1; fixed64 b = 2; string c = 3;",
-            "sint64 a = 1; sfixed64 b = 2; bytes c = 3;",
+            "sint64 a = 1; fixed64 b = 2; bytes c = 3;",
             "",
         ],
         [
@@ -64,8 +64,46 @@ fn a_change_in_a_reference_is_found_with_a_remedy() {
         "A.b: field 2 is string in the new schema, and int64 in version 1; \
          keep the field as it was, and add another with a new number"
     );
-    assert_eq!(schema("int32").doubts(&schema("int64"), ROLES).len(), 1);
-    assert_eq!(schema("int64").doubts(&schema("int32"), ROLES), []);
+}
+
+#[test]
+fn a_type_that_does_not_hold_all_old_values_is_refused() {
+    for [old, new] in [
+        ["int64", "int32"],
+        ["int32", "uint32"],
+        ["uint64", "int64"],
+        ["int32", "bool"],
+        ["int32", "E"],
+        ["sint64", "sint32"],
+        ["fixed64", "sfixed64"],
+        ["bytes", "string"],
+        ["repeated string", "string"],
+        ["repeated N", "N"],
+    ] {
+        assert_eq!(paths(&format!("{old} a = 1;"), &format!("{new} a = 1;")), "M.a", "{old} {new}");
+    }
+    assert_eq!(paths("map<int64, N> a = 1;", "map<int32, N> a = 1;"), "M.a.key");
+    assert_eq!(paths("uint32 a = 1; string b = 2;", "int64 a = 1; repeated bytes b = 2;"), "");
+}
+
+#[test]
+fn fields_and_the_values_of_enums_may_be_renamed_but_not_renumbered() {
+    let net_first = "int32 net = 1; int32 tax = 2;";
+    assert_eq!(paths(net_first, "int32 tax = 1; int32 net = 2;"), "M.tax M.net");
+
+    let replaced = "int32 old_net = 1; int32 tax = 2; double net = 3;";
+    assert_eq!([paths(net_first, replaced), paths(replaced, net_first)], ["", ""]);
+
+    let state = |name: &str, values: &str| format!("{name} a = 1; enum {name} {{ {values} }}");
+    let old = state("S", "NEW = 0; PAID = 1;");
+    for [name, values, expected] in [
+        ["S", "NEW = 0; HELD = 1; PAID = 2;", "M.a"],
+        ["S", "NEW = 0; SETTLED = 1; HELD = 2;", ""],
+        ["T", "NEW = 0; PAID = 1; HELD = 2;", ""],
+        ["T", "RED = 0; GREEN = 1;", "M.a"],
+    ] {
+        assert_eq!(paths(&old, &state(name, values)), expected, "{name} {values}");
+    }
 }
 
 #[test]
