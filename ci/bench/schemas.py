@@ -29,7 +29,9 @@ SEARCHED_RECORDS = 100_000
 TEXT_FIELDS = ["customer", "country", "item", "note"]
 BATCH_BYTES = 1_000_000
 BATCH_PAIRS = 7
-BATCH_MS_MAX = 50
+ORDINARY_BATCH_MS_MAX = 50
+# The whole budget of such a batch has 74 million steps, of about 10 ns each.
+COSTLY_BATCH_MS_MAX = 1_100
 # Of a record in a batch, beside its payload: the id of its schema, and the record's own fields.
 RECORD_OVERHEAD_BYTES = 16
 
@@ -204,10 +206,10 @@ def unchecked_records(node: Node) -> int:
     return next(int(line.split()[1]) for line in lines if line.startswith("ottla_schema_unchecked_records_total "))
 
 
-def measure_batch(node: Node, producer: Producer, topic: str, load: Load) -> float:
+def measure_batch(node: Node, producer: Producer, topic: str, load: Load, mode: str) -> float:
     """The milliseconds that validation adds to a batch."""
     text = load.schema if isinstance(load.schema, str) else json.dumps(load.schema)
-    node.run("topic", "create", topic, "-p", "1", "-c", "confluent.value.schema.validation=true", "-c", "schema.validation.mode=payload")
+    node.run("topic", "create", topic, "-p", "1", "-c", "confluent.value.schema.validation=true", "-c", f"schema.validation.mode={mode}")
     node.run("schema", "register", f"{topic}-value", "-", "--format", load.format, given=text.encode())
     schema_id: int = json.loads(get(node.registry_port, f"/subjects/{topic}-value/versions/1"))["id"]
     value = b"\0" + schema_id.to_bytes(4) + load.payload
@@ -236,10 +238,11 @@ def measure_batches(node: Node) -> None:
     one_batch = {"linger.ms": 60_000, "batch.size": 1_040_000, "message.max.bytes": 1_040_000, "batch.num.messages": 1_000_000}
     producer = Producer({"bootstrap.servers": node.broker.address, "delivery.report.only.error": True, **one_batch})
 
-    loads = [*ordinary_loads(), *costly_loads()]
-    highest = max(measure_batch(node, producer, f"load-{number}", load) for number, load in enumerate(loads))
-    if highest > BATCH_MS_MAX:
-        sys.exit(f"a batch costs {highest:.1f} ms, and the target is {BATCH_MS_MAX} ms")
+    # The mode `payload` would refuse a batch that spends its budget, after the same work.
+    for mode, loads, target_ms in [("payload", ordinary_loads(), ORDINARY_BATCH_MS_MAX), ("report", costly_loads(), COSTLY_BATCH_MS_MAX)]:
+        highest = max(measure_batch(node, producer, f"{mode}-{number}", load, mode) for number, load in enumerate(loads))
+        if highest > target_ms:
+            sys.exit(f"a batch costs {highest:.1f} ms, and the target is {target_ms} ms")
 
 
 def main() -> None:

@@ -201,8 +201,12 @@ impl Schema {
             return Some(format!("has a default that readers cannot use: {why}"));
         }
 
-        let gap = each_format!(self, dialect => dialect.validation_gap());
-        gap.map(|why| format!("cannot check all records: {why}"))
+        let gap = self.validation_gap()?;
+        Some(format!("cannot check all records: {gap}"))
+    }
+
+    fn validation_gap(&self) -> Option<&str> {
+        each_format!(self, dialect => dialect.validation_gap())
     }
 
     /// Whether a Protobuf file has a message at these indexes. Other formats have no indexes.

@@ -165,7 +165,7 @@ fn a_topic_validates_ids_or_payloads_or_only_counts() {
 }
 
 #[test]
-fn a_batch_has_one_budget_and_what_it_leaves_unchecked_is_admitted_and_counted() {
+fn a_batch_beyond_its_budget_is_refused_unless_the_topic_only_reports() {
     let machine = Machine::with_open_node("");
     machine.run("topic create t -p 1 -c confluent.value.schema.validation=true -c schema.validation.mode=payload");
     let unchecked = || {
@@ -190,11 +190,17 @@ fn a_batch_has_one_budget_and_what_it_leaves_unchecked_is_admitted_and_counted()
     );
     machine.pipe(&framed(1, b"1"), "produce t --input json").succeeds();
     machine.pipe(&framed(1, b"1.5"), "produce t --input json").fails(1, "the type must be integer");
+
+    // The command splits a batch that is refused for its size, and so reaches the invalid record.
+    let mut lines = vec![framed(1, b"1"); 20];
+    lines.push(framed(1, b"1.5"));
+    let lines = lines.join("\n");
+    machine.pipe(&lines, "produce t --input json").fails(7, "the type must be integer");
     assert_eq!(unchecked(), 0);
 
-    let many = vec![framed(1, b"1"); 2_000].join("\n");
-    machine.pipe(&many, "produce t --input json").succeeds();
-    assert!((1..2_000).contains(&unchecked()));
+    machine.run("config set --topic t schema.validation.mode=report");
+    machine.pipe(&lines, "produce t --input json").succeeds();
+    assert!((1..=20).contains(&unchecked()));
 }
 
 #[test]

@@ -408,7 +408,7 @@ impl Schemas {
         let help =
             "Produced records without a valid schema, whether they were refused or only counted.";
         out.counter("ottla_schema_invalid_records_total", help, invalid_records.get());
-        let help = "Produced records that were admitted although validation could not check them.";
+        let help = "Produced records that the mode report admitted although validation could not check them.";
         out.counter("ottla_schema_unchecked_records_total", help, unchecked_records.get());
 
         let is_responsive = !self.coordinator.has_blocked_shard();

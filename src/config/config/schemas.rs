@@ -78,7 +78,7 @@ const VALUE_STRATEGY: Opt =
         .doc("The subject that schema validation expects for values: TOPIC-value, the name of the schema's record type, or the topic and that name.");
 const MODE: Opt = of_topic("schema.validation.mode", Kind::String, "id")
     .words(&["id", "payload", "report"])
-    .doc("What schema validation checks. id: the schema id in each record. payload: also that the bytes fit the schema. report: as payload, but invalid records are admitted and counted.");
+    .doc("What schema validation checks. id: the schema id in each record. payload: also that the bytes fit the schema. report: as payload, but records that are invalid or cannot be checked are admitted and counted.");
 
 const fn of_topic(name: &'static str, kind: Kind, default: &'static str) -> Opt {
     Opt::new(name, kind, default).dynamic(Dynamic::Topic)

@@ -12,10 +12,12 @@ use super::model::Invalid;
 
 /// Each batch has these steps, and more for each of its bytes.
 const STEPS_BASE: u64 = 500_000;
-const STEPS_PER_BYTE: u64 = 3;
-/// So many of a byte's steps are kept for its own payload. Otherwise one costly record would let
-/// all later ones of its batch in unread.
-const RESERVED_STEPS_PER_BYTE: u64 = 2;
+/// A record of a few bytes may have to be tried against each branch of a wide union. So the first
+/// bytes get enough for a batch of 10,000 such records and several hundred branches.
+const FIRST_BYTES: usize = 256 << 10;
+const STEPS_PER_FIRST_BYTE: u64 = 256;
+/// This is about twice what a byte of dense JSON takes.
+const STEPS_PER_LATER_BYTE: u64 = 8;
 
 /// Of the states that the patterns of one batch have built. Beyond it they begin again.
 const AUTOMATA_BYTES_MAX: usize = 16 << 20;
@@ -23,10 +25,8 @@ const AUTOMATA_BYTES_MAX: usize = 16 << 20;
 const STATE_STEPS: usize = 10;
 
 pub struct Budget {
-    /// `None` once a step has been refused. No later one is granted to that payload.
+    /// `None` once a step has been refused. No later one is granted.
     steps: Option<u64>,
-    /// For the payloads that have not begun.
-    reserved_steps: u64,
     /// By the address of the automaton. The states are built anew for each batch, because their
     /// cost must not depend on earlier batches.
     automata: BTreeMap<usize, Automaton>,
@@ -46,27 +46,12 @@ struct Automaton {
 }
 
 impl Budget {
-    /// For one payload.
+    /// For payloads that have so many bytes together.
     pub fn for_bytes(bytes: usize) -> Budget {
-        Budget::of_steps(STEPS_BASE + STEPS_PER_BYTE * bytes as u64)
-    }
-
-    /// For several payloads, each of which starts with `begin_payload`.
-    pub(super) fn for_batch(bytes: usize) -> Budget {
-        let shared_steps = STEPS_BASE + (STEPS_PER_BYTE - RESERVED_STEPS_PER_BYTE) * bytes as u64;
-        let reserved_steps = RESERVED_STEPS_PER_BYTE * bytes as u64;
-        Budget { reserved_steps, ..Budget::of_steps(shared_steps) }
-    }
-
-    /// Adds the steps that were kept for a payload to what the earlier ones have left.
-    pub(super) fn begin_payload(&mut self, bytes: usize) {
-        let own_steps = self.reserved_steps.min(RESERVED_STEPS_PER_BYTE * bytes as u64);
-        self.reserved_steps -= own_steps;
-        self.steps = Some(self.steps.unwrap_or(0) + own_steps);
-    }
-
-    pub(super) fn forfeit_reserve(&mut self) {
-        self.reserved_steps = 0;
+        let first_bytes = bytes.min(FIRST_BYTES);
+        let first_steps = STEPS_PER_FIRST_BYTE * first_bytes as u64;
+        let later_steps = STEPS_PER_LATER_BYTE * (bytes - first_bytes) as u64;
+        Budget::of_steps(STEPS_BASE + first_steps + later_steps)
     }
 
     /// For work that other limits bound.
@@ -75,12 +60,7 @@ impl Budget {
     }
 
     fn of_steps(steps: u64) -> Budget {
-        Budget {
-            steps: Some(steps),
-            reserved_steps: 0,
-            automata: BTreeMap::new(),
-            automata_bytes: 0,
-        }
+        Budget { steps: Some(steps), automata: BTreeMap::new(), automata_bytes: 0 }
     }
 
     pub fn is_spent(&self) -> bool {
@@ -143,7 +123,6 @@ impl Automaton {
                 continue;
             }
 
-            // It is paid beforehand, or each payload of a batch could build one state for nothing.
             take(steps, STATE_STEPS + 2 * self.state_bytes_max + row_bytes(dfa) / 16)?;
             let built = self.measured(dfa, |cache| dfa.next_state(cache, state, byte).ok());
             let Some(built) = built else { return Ok(None) };

@@ -136,7 +136,8 @@ pub trait Dialect: fmt::Debug + Send + Sync + Sized {
     /// and all other work is taken from `budget`.
     fn check(&self, payload: &[u8], message: &[u32], budget: &mut Budget) -> Validity;
 
-    /// `check` for a payload on its own. What could not be checked passes.
+    /// `check` for a writer's own payload. What cannot be checked is left to the topic, which may
+    /// not validate at all.
     fn validate(&self, payload: &[u8], message: &[u32]) -> Result<(), Invalid> {
         match self.check(payload, message, &mut Budget::for_bytes(payload.len())) {
             Validity::Invalid(why) => Err(why),

@@ -1,8 +1,8 @@
 //! Whether the records of a batch have the schemas that their topic demands.
 //!
 //! One pass checks which schemas the records name. Payloads are checked in a second pass, once all
-//! schemas are at hand, so that a batch spends its budget once. A record that cannot be checked is
-//! admitted, and counted.
+//! schemas are at hand, so that a batch spends its budget once. A record that cannot be checked
+//! does not pass: only the mode `report` admits it.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::budget::Budget;
 use super::content::{Resolved, SchemaKey};
 use super::frame::{Frame, Part};
-use super::model::{Validity, quoted};
+use super::model::{DECODED_BYTES_MAX, Validity, quoted};
 use crate::config::schemas::{NameStrategy, SchemaRules, ValidationMode};
 use crate::protocol::records::batch::Batch;
 use crate::protocol::records::compression::demand;
@@ -24,15 +24,15 @@ const REPORTED_MAX: usize = 100;
 const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
 
 /// A budget goes by the size of the records, but by no more than this multiple of the batch's own
-/// size. Otherwise a small request that compresses well could buy seconds.
+/// size. Otherwise a small request that compresses well could buy many seconds.
 const COMPRESSION_RATIO_MAX: usize = 16;
-/// Up to this size of the records the ratio does not count.
-const ANY_RATIO_BYTES: usize = 1 << 20;
+/// Up to this size of the records the ratio does not count, so the largest record is covered.
+const ANY_RATIO_BYTES: usize = DECODED_BYTES_MAX;
 /// What a payload takes of the budget beside its bytes, and what putting a violation into words takes.
 const PAYLOAD_STEPS: usize = 10;
 const VIOLATION_STEPS: usize = 150;
-/// A shorter key or value counts as this long, so that its own steps cover `PAYLOAD_STEPS`.
-const BUDGET_BYTES_MIN: usize = 12;
+/// A shorter key or value counts as this long, because it may meet as many subschemas.
+const BUDGET_BYTES_MIN: usize = 24;
 
 pub enum Lookup {
     /// Not known here. The registry must be asked.
@@ -50,7 +50,8 @@ pub struct Report {
     /// Whether a violation may go away with a newer state of the registry. An id never changes its
     /// schema, so a wrong payload stays wrong.
     pub depends_on_registry: bool,
-    /// The records that are admitted although they could not be checked.
+    /// The records that the budget did not cover. In the mode `report`, also those whose schema
+    /// cannot be evaluated, which are violations in the other modes.
     pub unchecked_count: u64,
 }
 
@@ -97,7 +98,7 @@ enum Membership {
 /// What one key or value comes to. Violations are put into words only if they are reported.
 enum Outcome {
     Passed,
-    Unchecked,
+    BeyondBudget,
     Missing(SchemaKey),
     Refused(Refusal),
 }
@@ -107,6 +108,8 @@ enum Refusal {
     Absent(SchemaKey),
     Subject(SchemaKey, Arc<str>),
     Payload(SchemaKey, String),
+    /// The verdict depends on a part of the schema that cannot be evaluated.
+    Undecided(SchemaKey),
 }
 
 pub fn check(
@@ -121,7 +124,7 @@ pub fn check(
     }));
 
     let mut record_bytes = 0;
-    let report = walk(batch, &mut checks, |check, record| {
+    let report = walk(batch, rules.mode, &mut checks, |check, record| {
         record_bytes += check.budget_bytes(record);
         check.check(record, lookup, None)
     });
@@ -133,9 +136,8 @@ pub fn check(
 
     let sent_bytes = batch.size_bytes() as usize;
     let bytes_max = ANY_RATIO_BYTES.max(COMPRESSION_RATIO_MAX * sent_bytes);
-    let mut budget = Budget::for_batch(record_bytes.min(bytes_max));
-    walk(batch, &mut checks, |check, record| {
-        budget.begin_payload(check.budget_bytes(record));
+    let mut budget = Budget::for_bytes(record_bytes.min(bytes_max));
+    walk(batch, rules.mode, &mut checks, |check, record| {
         check.check(record, lookup, Some(&mut budget))
     })
 }
@@ -148,6 +150,7 @@ pub fn codec_bytes(batch: &Batch) -> usize {
 
 fn walk(
     batch: &Batch,
+    mode: ValidationMode,
     checks: &mut [PartCheck<'_>],
     mut check_part: impl FnMut(&mut PartCheck<'_>, &Record) -> Outcome,
 ) -> Report {
@@ -166,7 +169,10 @@ fn walk(
         for check in checks.iter_mut() {
             match check_part(check, &record) {
                 Outcome::Passed => {}
-                Outcome::Unchecked => is_unchecked = true,
+                Outcome::BeyondBudget => is_unchecked = true,
+                Outcome::Refused(Refusal::Undecided(_)) if mode == ValidationMode::Report => {
+                    is_unchecked = true;
+                }
                 Outcome::Missing(key) => _ = report.missing.insert(key),
                 Outcome::Refused(refusal) => {
                     report.violation_count += 1;
@@ -232,7 +238,7 @@ impl PartCheck<'_> {
 
         match (membership, budget) {
             (Membership::Outsider(why), _) => Outcome::Refused(Refusal::Subject(key, why.clone())),
-            (Membership::Unknown, _) => Outcome::Unchecked,
+            (Membership::Unknown, _) => Outcome::Refused(Refusal::Undecided(key)),
             (Membership::Member, None) => Outcome::Passed,
             (Membership::Member, Some(budget)) => check_payload(&named.resolved, &frame, budget),
         }
@@ -249,18 +255,35 @@ impl PartCheck<'_> {
             }
             Refusal::Subject(key, why) => format!("the {part} with schema {key}: {why}"),
             Refusal::Payload(key, why) => format!("the {part} with schema {key}: {why}"),
+            Refusal::Undecided(key) => format!(
+                "the {part} cannot be checked against schema {key}: {}. Use a schema without that \
+                 part, or set schema.validation.mode=report, which admits such records",
+                undecided_part(self.resolved(key))
+            ),
         };
 
         let reveals = match refusal {
             Refusal::NoFrame | Refusal::Absent(_) => None,
             Refusal::Subject(..) if self.strategy == NameStrategy::Topic => None,
-            Refusal::Subject(key, _) | Refusal::Payload(key, _) => {
-                let named =
-                    self.schemas[key].as_ref().expect("only a known schema gives such a refusal");
-                Some(named.resolved.clone())
+            Refusal::Subject(key, _) | Refusal::Payload(key, _) | Refusal::Undecided(key) => {
+                Some(self.resolved(key).clone())
             }
         };
         Violation { index, why, reveals }
+    }
+
+    fn resolved(&self, key: &SchemaKey) -> &Arc<Resolved> {
+        &self.schemas[key].as_ref().expect("only a known schema gives such a refusal").resolved
+    }
+}
+
+/// Why a schema gives no verdict on a record.
+fn undecided_part(resolved: &Resolved) -> String {
+    match resolved.schema() {
+        Ok(schema) => {
+            schema.validation_gap().unwrap_or("it nests subschemas too deeply").to_owned()
+        }
+        Err(why) => format!("it cannot be parsed: {why}"),
     }
 }
 
@@ -298,63 +321,25 @@ fn membership(
 }
 
 fn check_payload(resolved: &Resolved, frame: &Frame<'_>, budget: &mut Budget) -> Outcome {
-    let Some(schema) = resolved.parsed() else { return Outcome::Unchecked };
+    let undecided = Outcome::Refused(Refusal::Undecided(frame.schema));
+    let Some(schema) = resolved.parsed() else { return undecided };
 
     let message = frame.message(schema);
     if budget.spend(PAYLOAD_STEPS + message.payload.len()).is_err() {
-        return Outcome::Unchecked;
+        return Outcome::BeyondBudget;
     }
 
     match schema.check(message.payload, &message.path, budget) {
         Validity::Valid => Outcome::Passed,
-        Validity::Unchecked => Outcome::Unchecked,
+        Validity::Unchecked if budget.is_spent() => Outcome::BeyondBudget,
+        Validity::Unchecked => undecided,
         Validity::Invalid(why) => {
-            // The violation stands, also if its words have taken the last steps. The reserve
-            // ends then, because it could not pay for the words of further ones.
-            if budget.spend(VIOLATION_STEPS).is_err() {
-                budget.forfeit_reserve();
-            }
+            // The violation stands, also if its words have taken the last steps.
+            _ = budget.spend(VIOLATION_STEPS);
             Outcome::Refused(Refusal::Payload(frame.schema, why.0))
         }
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
-    use crate::schema::Format;
-    use crate::schema::content::Content;
-
-    /// Of a batch whose schema is an Avro array of nulls.
-    fn report_of(payloads: &[&[u8]]) -> Report {
-        let text = r#"{"type": "array", "items": "null"}"#.to_owned();
-        let content = Content { format: Format::Avro, text, ..Content::default() };
-        let mut resolved = Resolved::new(content, Vec::new());
-        resolved.subjects.insert("t-value".to_owned());
-        let resolved = Arc::new(resolved);
-
-        let mut builder = BatchBuilder::new(BatchOptions::default());
-        for payload in payloads {
-            let value = Some([&b"\0\0\0\0\x01"[..], payload].concat().into());
-            builder.push(NewRecord { timestamp_ms: 0, key: None, value, headers: Vec::new() });
-        }
-        let batch = Batch::parse(&builder.build()).unwrap();
-
-        let mode = ValidationMode::Payload;
-        let rules = SchemaRules { key: None, value: Some(NameStrategy::Topic), mode };
-        check(&batch, "t", &rules, &mut |_| Lookup::Found(resolved.clone()))
-    }
-
-    #[test]
-    fn costly_records_do_not_let_the_rest_of_their_batch_in() {
-        let ten_thousand_nulls: &[u8] = b"\xa0\x9c\x01\0";
-        let mut payloads = vec![ten_thousand_nulls; 200];
-        payloads.push(b"\x02\0");
-        payloads.push(b"\x02\0rest");
-
-        let report = report_of(&payloads);
-        assert!((100..200).contains(&report.unchecked_count), "{report:?}");
-        assert_eq!((report.violation_count, report.violations[0].index), (1, 201));
-    }
-}
+mod tests;

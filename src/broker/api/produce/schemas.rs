@@ -1,6 +1,7 @@
 //! Checks produced records against the schemas that their topic demands.
 //!
 //! **Invariant.** Only what the registry has confirmed after the request arrived refuses a record for good.
+//! Outside of the mode `report`, no record is admitted that was not checked.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -80,16 +81,18 @@ pub(super) async fn check(
     }
     let count = checked.as_ref().map_or(0, |report| report.violation_count);
     ctx.broker.schemas().meters.invalid_records.add(count);
-    if let Ok(report) = &checked
-        && (count == 0 || rules.mode == ValidationMode::Report)
-    {
-        ctx.broker.schemas().meters.unchecked_records.add(report.unchecked_count);
+
+    if rules.mode == ValidationMode::Report {
+        let unchecked =
+            checked.map_or(batch.record_count().into(), |report| report.unchecked_count);
+        ctx.broker.schemas().meters.unchecked_records.add(unchecked);
+        return Ok(());
     }
 
     match checked {
-        _ if rules.mode == ValidationMode::Report => Ok(()),
-        Ok(report) if count > 0 && !partition.has_batch(batch) => Err(refusal(ctx, report)),
-        Ok(_) => Ok(()),
+        Ok(report) if report.is_clean() || partition.has_batch(batch) => Ok(()),
+        Ok(report) if count > 0 => Err(refusal(ctx, report)),
+        Ok(_) => Err(beyond_budget(batch)),
         // Every client retries after this code, and knows that nothing was stored.
         Err(error) => Err(ProduceFailure {
             message: Some(error.message.into()),
@@ -151,6 +154,19 @@ async fn walk(
 
     let turns = ctx.broker.request_turns(ctx.client.spender());
     turns.run_codec(ctx.broker.codec_memory(), codec_bytes, work).await
+}
+
+fn beyond_budget(batch: &Batch) -> ProduceFailure {
+    // After MESSAGE_TOO_LARGE, Java's producer splits the batch and sends its parts.
+    let (code, what, remedy) = match batch.record_count() {
+        1 => (ErrorCode::InvalidRecord, "record", "send a smaller record"),
+        _ => (ErrorCode::MessageTooLarge, "batch", "send smaller batches"),
+    };
+    let message = format!(
+        "checking the {what} against its schema takes more work than the broker allows: {remedy}, \
+         simplify the schema, or set schema.validation.mode=report, which admits it unchecked"
+    );
+    ProduceFailure { message: Some(message.into()), ..code.into() }
 }
 
 fn refusal(ctx: &RequestContext, mut report: Report) -> ProduceFailure {

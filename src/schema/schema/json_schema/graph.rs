@@ -1,6 +1,7 @@
 //! A schema with its imports as a graph of subschemas. It has no annotations, and is the same for all drafts.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use boon::Draft;
 use serde_json::{Number, Value};
@@ -53,6 +54,16 @@ pub(super) struct Node {
     pub alias: Option<NodeId>,
     /// The properties that have one possible string. They distinguish the branches of a union.
     pub tags: BTreeMap<String, String>,
+    /// A few properties with one possible value, also from the parts of `all_of`. Validation looks
+    /// at these first.
+    pub selectors: Vec<Selector>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Selector {
+    pub name: Arc<str>,
+    /// The subschema of the property. It lists one constant.
+    pub property: NodeId,
 }
 
 /// The keywords that have no subschema.

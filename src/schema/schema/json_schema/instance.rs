@@ -57,6 +57,10 @@ impl<'a> Instance<'a> {
         }
     }
 
+    pub fn is_scalar(&self) -> bool {
+        !matches!(self, Instance::Array(_) | Instance::Object(_))
+    }
+
     /// Of its items or members.
     pub fn child_count(&self) -> usize {
         match self {

@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::graph::{Graph, NodeId, Rules};
+use super::graph::{Graph, NodeId, Rules, Selector};
 use crate::schema::model::DEPTH_MAX;
 
 /// Of the subschemas that apply to one value, with all references expanded.
 const EXPANDED_MAX: usize = 50_000;
 /// A tag is copied for each property that refers to it.
 const TAG_BYTES_MAX: usize = 128;
+/// Of one subschema.
+const SELECTORS_MAX: usize = 4;
 
 pub(super) fn link(graph: &mut Graph) {
     let order = children_first(graph, |id| graph.nodes[id.0].in_place().collect());
@@ -20,7 +22,7 @@ pub(super) fn link(graph: &mut Graph) {
         return;
     }
 
-    for id in order {
+    for &id in &order {
         let node = &graph.nodes[id.0];
         if node.all_of.len() == 1 && node.rules == Rules::default() && node.children().count() == 1
         {
@@ -28,8 +30,9 @@ pub(super) fn link(graph: &mut Graph) {
         }
     }
 
-    for index in 0..graph.nodes.len() {
-        graph.nodes[index].tags = tags(graph, NodeId(index));
+    for id in order {
+        graph.nodes[id.0].tags = tags(graph, id);
+        graph.nodes[id.0].selectors = selectors(graph, id);
     }
 }
 
@@ -97,4 +100,20 @@ fn tags(graph: &Graph, id: NodeId) -> BTreeMap<String, String> {
         }
     }
     tags
+}
+
+/// The parts of `all_of` must have their selectors already.
+fn selectors(graph: &Graph, id: NodeId) -> Vec<Selector> {
+    let node = &graph.nodes[id.0];
+    let has_one_value = |property: NodeId| match graph.node(property).rules.constants.as_deref() {
+        Some([only]) => !only.value.is_array() && !only.value.is_object(),
+        _ => false,
+    };
+
+    let own = node.properties.iter().filter(|(_, property)| has_one_value(**property));
+    let own = own.map(|(name, &property)| Selector { name: name.as_str().into(), property });
+
+    // The part that distinguishes a branch usually follows those that it extends.
+    let inherited = node.all_of.iter().rev().flat_map(|part| &graph.node(*part).selectors);
+    own.chain(inherited.cloned()).take(SELECTORS_MAX).collect()
 }

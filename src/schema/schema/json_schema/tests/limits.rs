@@ -53,7 +53,9 @@ fn exploding_patterns_are_refused_and_costly_ones_are_not_evaluated() {
     assert!(parse(json!({"allOf": many})).validation_gap().unwrap().contains("states"));
 
     let slow = parse(json!({"pattern": "[ab]*a[ab]{2000}c"}));
-    assert_eq!(check(&slow, json!("ab".repeat(10_000))), Validity::Unchecked);
+    let counted = String::from_iter((0..2_000).map(|number| format!("{number:b}")));
+    let never_repeating = counted.replace('0', "a").replace('1', "b");
+    assert_eq!(check(&slow, json!(never_repeating)), Validity::Unchecked);
 }
 
 #[test]

@@ -7,13 +7,11 @@ use serde_json::Number;
 
 use super::{Outcome, Pass, Stop, Walk, search_steps};
 use crate::schema::budget::Spent;
-use crate::schema::json_schema::graph::{Constant, Count, Node, Rules};
+use crate::schema::json_schema::graph::{Constant, Count, Node, Rules, Selector};
 use crate::schema::json_schema::instance::{Instance, Members};
 use crate::schema::json_schema::number::{self, Decimal};
 use crate::schema::json_schema::violation::{Problem, Token};
 
-/// How many of an object's tags are checked before its properties.
-const TAGS_MAX: usize = 4;
 /// Up to so many constants are compared one by one.
 const SHORT_LIST_MAX: usize = 8;
 /// For writing a value as text, beside the steps for its bytes.
@@ -64,8 +62,7 @@ impl<'a> Walk<'a> {
     }
 
     fn is_listed(&mut self, constants: &[Constant], value: &Instance<'_>) -> Result<bool, Spent> {
-        let is_scalar = !matches!(value, Instance::Array(_) | Instance::Object(_));
-        if is_scalar && constants.len() <= SHORT_LIST_MAX {
+        if value.is_scalar() && constants.len() <= SHORT_LIST_MAX {
             self.budget
                 .spend(constants.iter().map(|constant| 1 + constant.text.len() / 256).sum())?;
             return Ok(constants
@@ -171,10 +168,12 @@ impl<'a> Walk<'a> {
         self.count("properties", members.0.len(), rules.property_count)?;
 
         // The wrong branch of a union is left here, before the walk descends into its properties.
-        for (name, tag) in node.tags.iter().take(TAGS_MAX) {
-            let is_other =
-                |member: &Instance<'_>| !matches!(member, Instance::String(text) if text == tag);
-            if self.member(members, name)?.is_some_and(is_other) {
+        for Selector { name, property } in &node.selectors {
+            let constants = self.graph.node(*property).rules.constants.as_deref();
+            let constants = constants.expect("a selector lists a constant");
+            if let Some(member) = self.member(members, name)?
+                && !(member.is_scalar() && self.is_listed(constants, member)?)
+            {
                 let stop = self.fail(Problem::Constant);
                 self.violation.path_outwards.push(Token::Name(name));
                 return Err(stop);
