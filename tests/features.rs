@@ -6,6 +6,7 @@ mod backup;
 mod checks;
 mod commands;
 mod console;
+mod first_start;
 mod kafka_tools;
 mod metrics;
 mod named_topics;

@@ -8,6 +8,7 @@ import shutil
 import signal
 import socket
 import subprocess
+from pathlib import Path
 
 import brokers
 import pytest
@@ -30,6 +31,11 @@ def next_state(manager):
     while (message := manager.recv(4096)).startswith(b"STATUS="):
         pass
     return message.strip()
+
+
+def variables_of_unit(text):
+    files = [Path(name) for name in re.findall("^EnvironmentFile=-(.*)", text, re.MULTILINE)]
+    return dict(line.split("=", 1) for file in files if file.exists() for line in file.read_text().splitlines())
 
 
 @pytest.fixture
@@ -66,7 +72,7 @@ def test_the_deb_installs_and_its_service_serves_reloads_and_stops(tmp_path, sta
     completion = f"source {root}/usr/share/bash-completion/completions/ottla; COMP_WORDS=(ottla cluster hea); COMP_CWORD=2; _ottla ottla hea cluster; echo $COMPREPLY"
     assert run("bash", "-c", completion) == "health\n"
 
-    text = unit.read_text().replace("/usr/bin/", f"{root}/usr/bin/").replace("/etc/ottla", f"{root}/etc/ottla")
+    text = unit.read_text().replace("/usr/bin/", f"{root}/usr/bin/").replace("/etc/", f"{root}/etc/")
     (tmp_path / "ottla.service").write_text(text)
     verified = subprocess.run(["systemd-analyze", "verify", "--man=no", tmp_path / "ottla.service"], check=False, capture_output=True, text=True)
     assert "ottla.service" not in verified.stderr
@@ -78,8 +84,9 @@ def test_the_deb_installs_and_its_service_serves_reloads_and_stops(tmp_path, sta
         manager.bind(str(tmp_path / "notify"))
         manager.settimeout(60)
         command = shlex.split(re.search("^ExecStart=(.*)", text, re.MULTILINE)[1])
-        node = start(command, {"NOTIFY_SOCKET": str(tmp_path / "notify")}, tmp_path / "log")
+        node = start(command, {"NOTIFY_SOCKET": str(tmp_path / "notify"), **variables_of_unit(text)}, tmp_path / "log")
         assert next_state(manager) == b"READY=1"
+        run(*shlex.split(re.search(r"^ExecStartPost=\+(.*)", text, re.MULTILINE)[1]))
         tools, address = root / "usr/lib/ottla/bin", ["--bootstrap-server", f"localhost:{port}", "--topic", "orders"]
         run(tools / "kafka-console-producer", *address, input="hello\n")
         assert run(tools / "kafka-console-consumer.sh", *address, "--from-beginning", "--max-messages", "1") == "hello\n"
@@ -91,6 +98,15 @@ def test_the_deb_installs_and_its_service_serves_reloads_and_stops(tmp_path, sta
         wait_until(lambda: all(key in (tmp_path / "log").read_text() for key in ("message.max.bytes", "num.partitions")))
         node.terminate()
         assert next_state(manager) == b"STOPPING=1" and node.wait(60) == 0
+
+    # The volume is missing at a later start, also after an upgrade, and the cluster id is still set.
+    data.rename(tmp_path / "volume")
+    run(*dpkg, "--install", package)
+    (root / "etc/default").mkdir(exist_ok=True)
+    (root / "etc/default/ottla").write_text(f"OTTLA_CLUSTER_ID={brokers.CLUSTER_ID}\n")
+    assert start(command, variables_of_unit(text), tmp_path / "log").wait(60) == 65 and not data.exists()
+    (tmp_path / "volume").rename(data)
+
     run(*dpkg, "--purge", "ottla")
     assert (data / "orders-0").exists() and not (root / "usr/bin/ottla").exists()
 

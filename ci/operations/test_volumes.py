@@ -40,3 +40,27 @@ def test_an_unused_volume_is_named_whether_or_not_the_node_starts(tmp_path, volu
             wait_until(lambda: f"the volume {volume} is not used" in log.read_text())
         finally:
             node.kill()
+
+
+def test_a_volume_of_fstab_is_formatted_only_when_it_is_mounted(tmp_path):
+    volume, etc = tmp_path / "volume", tmp_path / "etc"
+    volume.mkdir()
+    etc.mkdir()
+    (etc / "fstab").write_text(f"tmpfs {volume} tmpfs nofail 0 0\n")
+    (etc / "mtab").symlink_to("/proc/self/mounts")
+
+    def command(preparation):
+        script = f'mount --bind {etc} /etc; {preparation}; exec "$@"'
+        flags = ["--listen=127.0.0.1:0", "--http=off", "--cluster-id=shop", f"--data-dir={volume}/data", f"--ports-file={tmp_path}/ports.json"]
+        return ["unshare", "--map-root-user", "--mount", "sh", "-ec", script, "sh", os.path.abspath(BINARY), *flags]
+
+    refused = subprocess.run(command("true"), capture_output=True, text=True, timeout=120, check=False)
+    assert refused.returncode == 65 and f"{volume} that is not mounted" in refused.stderr
+    assert not any(volume.iterdir())
+
+    with subprocess.Popen(command(f"mount -t tmpfs tmpfs {volume}")) as node:
+        try:
+            wait_until(lambda: node.poll() is not None or (tmp_path / "ports.json").exists())
+            assert node.poll() is None
+        finally:
+            node.kill()

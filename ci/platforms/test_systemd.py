@@ -46,7 +46,12 @@ def test_the_service_serves_reloads_restarts_and_explains_its_failures(machine):
         wait_for_unit(machine, "ActiveState", "failed")
         assert machine.run("systemctl show ottla --value -p Result -p ExecMainStatus").split() == ["exit-code", "78"]
 
-        machine.run(f"cp /valid {CONFIG}; install -d -o ottla /srv/second")
+        # Only the first start may format the directory.
+        machine.run(f"cp /valid {CONFIG}; mv /var/lib/ottla /volume; systemctl start ottla", code=1)
+        wait_for_journal(machine, "err", "mount its volume")
+        machine.run("rmdir /var/lib/ottla; mv /volume /var/lib/ottla")
+
+        machine.run("install -d -o ottla /srv/second")
         machine.run("echo OTTLA_LOG_DIRS=/var/lib/ottla,/srv/second >/etc/default/ottla; systemctl start --no-block ottla")
         wait_for_journal(machine, "err", "/srv/second.*ReadWritePaths")
 

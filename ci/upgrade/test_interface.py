@@ -217,13 +217,14 @@ group.consumer.assignors=org.apache.kafka.coordinator.group.assignor.RangeAssign
     ids=str,
 )
 def test_kafkas_file_with_flags_serves_as_one_node(settings: dict[str, object], tmp_path: Path) -> None:
-    """As before there were clusters. The file is from Windows, and the variables are from a template."""
+    """As before there were clusters, once it is formatted. The file is from Windows, and the variables are from a template."""
     file = tmp_path / "server.config"
     file.write_bytes(KRAFT.replace("\n", "\r\n").encode("utf-16"))
     broker = brokers.Ottla(tmp_path / "node", settings, TODAY)
     empty = ["OTTLA_CLUSTER_ID=", "OTTLA_LOG_FORMAT=", "OTTLA_SHUTDOWN_GRACE=", "CLUSTER_ID=", "KAFKA_NODE_ID="]
     broker.launcher = ("env", f"OTTLA_CONFIG={file}", "OTTLA_STRICT_CONFIG=1", "OTTLA_PORT=tcp://a:1", *empty)
     try:
+        builds.output(TODAY, "storage", "format", "-t", brokers.CLUSTER_ID, "--data-dir", broker.data, f"-Dnode.id={settings.get('node.id', 1)}")
         for expected in ["a\n", "a\na\n"]:
             broker.start()
             builds.output(TODAY, "produce", "t", "-b", broker.address, stdin="a\n")

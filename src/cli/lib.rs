@@ -21,6 +21,7 @@
 //! 3. `dev` runs a cluster of such processes.
 //! 4. `storage`, `log`, `security`, `backup` and `restore` work on directories and object stores.
 //!    `owner` checks whose directories they are, and `volumes` that none is passed over.
+//!    `first_start` decides whether empty ones may be formatted.
 //! 5. `tests` runs the commands, also those of `tools`, against a node in the same process.
 
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
@@ -44,6 +45,7 @@ mod backup;
 mod banner;
 mod config_check;
 mod dev;
+mod first_start;
 mod habits;
 mod journal;
 mod kafka;

@@ -17,7 +17,7 @@ use super::serve::Arguments;
 use super::volumes;
 
 const CLUSTER_ID_BYTES_MAX: usize = 200;
-const OWN_IMAGE_DIR: &str = "OTTLA_IMAGE_LOG_DIRS";
+pub const OWN_IMAGE_DIR: &str = "OTTLA_IMAGE_LOG_DIRS";
 
 /// A variable that only users of an image set, and where that image keeps its data by default.
 const IMAGE_DIRS: [(&str, &str); 2] = [
@@ -110,7 +110,7 @@ fn mounted_file() -> Option<PathBuf> {
     (!is_absent).then_some(path)
 }
 
-fn is_formatted(dir: &Path) -> bool {
+pub fn is_formatted(dir: &Path) -> bool {
     // A directory that cannot be read gets its own error later.
     dir.join(meta_properties::FILE_NAME).try_exists().unwrap_or(true)
 }
@@ -242,7 +242,7 @@ fn variables() -> impl Iterator<Item = (String, String)> {
 }
 
 /// The value of a variable, unless it is empty.
-fn variable(name: &str) -> Option<String> {
+pub fn variable(name: &str) -> Option<String> {
     let value = env::var_os(name)?.to_string_lossy().trim().to_owned();
     (!value.is_empty()).then_some(value)
 }

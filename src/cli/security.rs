@@ -115,7 +115,7 @@ pub fn run(Command::Init(init): &Command) -> Result<(), Failure> {
             shell::flag("--config", &there.join("server.properties").to_string_lossy())
         );
         let options = [node_options(id, node, &quorum, &data_dir), setup.options(&there)].concat();
-        let text = format!("# Node {id}. It is started with: {command}\n{}", properties(&options));
+        let text = format!("# Node {id}. Its first start is: {command}\n{}", properties(&options));
         write(&here.join("server.properties"), &text)?;
 
         if there != here {
@@ -157,6 +157,8 @@ pub fn run(Command::Init(init): &Command) -> Result<(), Failure> {
     }
     if !starts.is_empty() {
         report += &format!("Start the nodes:\n{starts}");
+        report +=
+            "Leave out --cluster-id at later starts, so that a missing volume is not formatted.\n";
     }
     let admin_file = shell::flag("--command-config", &format!("{dir}/{ADMIN_FILE}"));
     output::print_data(&format!("{report}Then:\n  ottla cluster describe {admin_file}"))

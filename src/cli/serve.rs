@@ -21,7 +21,7 @@ use super::ports;
 use super::signals::StopSignals;
 use super::stop::first_signal;
 use super::supervision;
-use super::{banner, load, memory_limit, output, owner};
+use super::{banner, first_start, memory_limit, output, owner};
 
 #[derive(Args, Clone, Debug, Default)]
 pub struct Arguments {
@@ -37,7 +37,7 @@ pub struct Arguments {
     /// The log directory; a new one is formatted [default: ./data] [env: OTTLA_DATA_DIR]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// A file of options: Kafka's server.properties, or TOML
+    /// A file of options: Kafka's server.properties, or TOML; a new node also needs --cluster-id
     #[arg(long, value_name = "FILE", env = "OTTLA_CONFIG")]
     pub config: Option<PathBuf>,
     /// Set an option, by Kafka's name; it overrides the file and the environment
@@ -50,8 +50,8 @@ pub struct Arguments {
     #[arg(long, value_name = "DURATION", env = "OTTLA_SHUTDOWN_GRACE", value_parser = duration)]
     #[arg(default_value = "30s")]
     pub shutdown_grace: Option<Duration>,
-    /// The cluster id: new log directories are formatted with it, and those of another cluster are refused
-    #[arg(long, value_name = "ID", env = "OTTLA_CLUSTER_ID")]
+    /// The cluster id: new log directories are formatted with it, and those of another cluster are refused [env: OTTLA_CLUSTER_ID]
+    #[arg(long, value_name = "ID")]
     pub cluster_id: Option<String>,
     /// Write the listener addresses to FILE, as JSON, when the broker is ready
     #[arg(long, value_name = "FILE", env = "OTTLA_PORTS_FILE")]
@@ -66,7 +66,7 @@ pub struct Arguments {
 
 /// Runs until a signal stops it, or something does.
 pub fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let mut start = load::load(arguments)?;
+    let mut start = first_start::load(arguments)?;
     logging::start(arguments.log_format);
 
     let memory_limit = NATIVE.memory_limit();

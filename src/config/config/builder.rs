@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::bitnami_users;
 use super::broker::{BROKER_OPTIONS, BrokerConfig};
 use super::cordon::{self, CORDONED_LOG_DIRS};
-use super::doubt::{self, FileKeys};
+use super::doubt;
 use super::encoding::{self, NotText};
 use super::format::Format;
 use super::images;
@@ -27,7 +27,8 @@ use crate::types::cold::{ColdCollect, ColdSort};
 #[derive(Clone, Debug, Default)]
 pub struct ConfigBuilder {
     settings: BTreeMap<String, Setting>,
-    files: Vec<FileKeys>,
+    /// The path of the first file that has keys, and none of Kafka's.
+    foreign_file: Option<String>,
     /// What a container image sets for options that no other source does.
     image_defaults: BTreeMap<String, Setting>,
     /// Lines for the log about settings of a file that a variable has replaced.
@@ -54,7 +55,8 @@ pub enum ExpectedCluster {
     /// The cluster of the directories, or a new one if they are new.
     #[default]
     Existing,
-    /// The cluster of the directories. They must be formatted already, because the cluster has other nodes.
+    /// The cluster of the directories. They must be formatted already, because nothing says
+    /// that the node is new, or which cluster it joins.
     Formatted,
     /// The cluster of the directories, or a new one with this id if they are new.
     ExistingOrNew(String),
@@ -149,10 +151,11 @@ impl ConfigBuilder {
         let named = entries.into_iter().map(|(key, setting)| (spelling::name(&key), setting));
         let settings: BTreeMap<String, Setting> = named.cold_collect();
         let names: Vec<String> = settings.keys().cloned().collect();
-        let known = names.iter().filter(|name| is_known(name)).count();
-        let of_confluent = names.iter().filter(|name| name.starts_with("confluent.")).count();
-        let unknown = names.len() - known - of_confluent;
-        self.files.push(FileKeys { path: path.to_owned(), known, unknown });
+        let is_foreign = !names.iter().any(|name| is_known(name))
+            && names.iter().any(|name| !name.starts_with("confluent."));
+        if is_foreign {
+            self.foreign_file.get_or_insert_with(|| path.to_owned());
+        }
         self.settings.extend(settings);
         Ok(names)
     }
@@ -284,7 +287,7 @@ impl ConfigBuilder {
     /// Signs that the configuration was not understood, one line for each. With any of them the caller must not
     /// format new directories.
     pub fn doubts(&self) -> Vec<String> {
-        doubt::all(&self.settings, &self.files, is_known)
+        doubt::all(&self.settings, is_known)
     }
 
     /// Checks everything. `machine` is the name of this host; `strict` refuses unknown keys.
@@ -293,11 +296,10 @@ impl ConfigBuilder {
         machine: &str,
         strict: bool,
     ) -> Result<StartupConfig, Vec<StartupConfigError>> {
-        let is_unread = |file: &&FileKeys| file.known == 0 && file.unknown > 0;
-        if let Some(file) = self.files.iter().find(is_unread)
+        if let Some(path) = &self.foreign_file
             && !doubt::has_log_dirs(&self.settings)
         {
-            return Err(vec![StartupConfigError::NotUnderstood { path: file.path.clone() }]);
+            return Err(vec![StartupConfigError::NotUnderstood { path: path.clone() }]);
         }
         // Any later message could quote such a value.
         if let Some(error) =

@@ -84,15 +84,15 @@ these ends the start with exit code 78. Otherwise it is a warning.
 - An unknown key resembles `log.dirs`, `node.id`, `listeners`, `process.roles` or a key that names the controllers,
   and that option is not set.
 - A path has quotes, a comment, `~` or `$NAME` in it. Kafka would make them part of the directory's name.
-- No key of the file is known, or most are unknown and `log.dirs` is not set. With both, it is always an error.
-- The file sets nothing, and `log.dirs` is not set.
 - `log.dirs` is not set, and the data directory of the image whose variables are set holds a cluster.
 - `log.dirs` is not set, and Ottla's image has a volume where other images keep their data, such as
   `/var/lib/kafka/data` or `/bitnami/kafka`. A single broker that names a ZooKeeper only warns of an unused volume.
 - `zookeeper.connect` is set, no controllers are named, and other brokers are plainly meant: the node's id, a
   replication factor or a minimum ISR is above 1, or a cluster id is given.
 
-Any other node that names a ZooKeeper and no controllers starts as a cluster of its own, and `ottla cluster health`
+A file without any known key is always an error, unless `log.dirs` is set elsewhere.
+
+Without those signs, a node that names a ZooKeeper and no controllers starts as a cluster of its own, and `ottla cluster health`
 warns of that. It also warns of a single node whose configuration asks for several replicas.
 A former single node stays a cluster of its own, even if its options now make it a broker of other controllers.
 Health warns of that, too. To join them, the node needs new log directories.

@@ -29,14 +29,6 @@ const PREFIXES: [&str; 6] = ["broker", "cfg", "config", "kafka", "ottla", "serve
 
 const KEY_BYTES_MAX: usize = 200;
 
-/// How many keys of a file are options or other keys of Kafka, and how many are not.
-#[derive(Clone, Debug)]
-pub(super) struct FileKeys {
-    pub path: String,
-    pub known: usize,
-    pub unknown: usize,
-}
-
 pub(super) fn has_log_dirs(settings: &BTreeMap<String, Setting>) -> bool {
     is_set(settings, "log.dirs")
 }
@@ -44,20 +36,9 @@ pub(super) fn has_log_dirs(settings: &BTreeMap<String, Setting>) -> bool {
 /// One line for each doubt. `is_known` says whether Kafka has a key.
 pub(super) fn all(
     settings: &BTreeMap<String, Setting>,
-    files: &[FileKeys],
     is_known: impl Fn(&str) -> bool,
 ) -> Vec<String> {
     let mut doubts = Vec::new();
-    for FileKeys { path, known, unknown } in files {
-        if known + unknown == 0 && !has_log_dirs(settings) {
-            doubts.push(format!(
-                "{path} sets no option, and log.dirs is not set: is the file complete?"
-            ));
-        } else if unknown > known && (*known == 0 || !has_log_dirs(settings)) {
-            let all = known + unknown;
-            doubts.push(format!("{path}: {unknown} of its {all} keys are not options of a broker"));
-        }
-    }
     let unset = || IDENTITY.iter().filter(|(name, _)| !is_set(settings, name));
     for (key, Setting { value, origin }) in settings {
         let shown = redact::key(key, settings);

@@ -8,12 +8,13 @@ use super::option::split_list;
 use super::sasl::JAAS_FILE;
 
 /// Variables of ours that are flags of the command line, not options.
-const FLAGS: [&str; 14] = [
+const FLAGS: [&str; 15] = [
     "BROKERS",
     "CLUSTER_ID",
     "COMMAND_CONFIG",
     "CONFIG",
     "DATA_DIR",
+    "FIRST_START",
     "HTTP",
     "IMAGE_CONFIG",
     "LISTEN",

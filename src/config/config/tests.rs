@@ -73,10 +73,8 @@ fn a_file_is_the_same_however_it_was_saved() {
 fn what_was_not_understood_starts_no_cluster() {
     for (file, cause) in [
         ("{\n  \"log.dirs\": \"/a\"\n}", "server.config"),
-        ("# The rest was cut off\n", "sets no option"),
         ("bootstrap.servers=a:1\ngroup.id=b", "none of its keys"),
         ("export KAFKA_LOG_DIRS=/a\nexport KAFKA_NODE_ID=2", "none of its keys"),
-        ("redpanda:\n  node_id: 1\n  data: /a", "2 of its 3 keys"),
         ("node.id=1\nlog.dris=/a", "did you mean log.dirs?"),
         ("node.id=1\nexport log.dirs=/a", "did you mean log.dirs?"),
         ("node.id=1\ndataDir=/a", "did you mean log.dirs?"),

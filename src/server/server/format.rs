@@ -7,12 +7,13 @@ use super::node::RunError;
 use super::security::{NodeSecurity, SecurityError};
 use crate::client::ClientOptions;
 use crate::client::pool::ConnectionPool;
-use crate::config::builder::StartupConfig;
+use crate::config::builder::{ExpectedCluster, StartupConfig};
 use crate::config::quorum::{self, InitialController};
 use crate::controller::driver;
 use crate::directory::error::DirectoryError;
-use crate::directory::startup;
+use crate::directory::{meta_properties, startup};
 use crate::env::Env;
+use crate::env::disk::Disk;
 use crate::env::erased::{Boxed, DynEnv};
 use crate::metadata::image::Endpoint;
 use crate::protocol::messages::MetadataRecord;
@@ -172,8 +173,22 @@ pub(super) fn check_may_found(env: &DynEnv, start: &StartupConfig) -> Result<(),
         Some(setting) if !startup::has_metadata_log(env, config)? => {
             Err(DirectoryError::NotFounded { path: config.metadata_dir().into(), setting })
         }
+        _ if start.cluster == ExpectedCluster::Formatted => check_formatted(env, start),
         _ => Ok(()),
     }
+}
+
+/// Opening the directories would refuse them, too, but would first create them below a mount point.
+fn check_formatted(env: &DynEnv, start: &StartupConfig) -> Result<(), DirectoryError> {
+    // A directory that cannot be read gets its own error later.
+    let is_formatted =
+        |dir: &PathBuf| env.disk().exists(&dir.join(meta_properties::FILE_NAME)).unwrap_or(true);
+
+    let paths = startup::paths(&start.config);
+    if paths.iter().any(is_formatted) || startup::has_metadata_log(env, &start.config)? {
+        return Ok(());
+    }
+    Err(DirectoryError::ClusterUnknown { path: paths[0].clone() })
 }
 
 fn voter(controller: &InitialController, listener: &str) -> Voter {

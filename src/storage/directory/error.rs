@@ -83,8 +83,10 @@ pub enum DirectoryError {
     )]
     NotFormatted { path: PathBuf, entry: String },
     #[error(
-        "{} is new, and this node is to join others. Name their cluster with --cluster-id, the same \
-         on every node; `ottla storage random-uuid` makes an id for a new cluster",
+        "{} has no data, and this node does not begin a cluster unasked. If it should have data, \
+         mount its volume, or correct log.dirs. If the node is new, start it once with --cluster-id, \
+         the same on every node; `ottla storage random-uuid` makes an id for a new cluster. \
+         For a single node, `ottla storage format` does as well",
         path.display()
     )]
     ClusterUnknown { path: PathBuf },
