@@ -177,7 +177,7 @@ impl Drills {
         let next =
             segment_path(&Path::new(DATA_DIR).join(METADATA_LOG), self.checker.metadata_end());
         let disk = self.world.disk(follower);
-        (0..500).for_each(|nth| disk.arm(Fault::FailWrite, Some(&next), self.prng.fork(nth)));
+        (0..500).for_each(|nth| disk.arm(Fault::FailOpen, Some(&next), self.prng.fork(nth)));
         for hours in 1..=5 {
             self.set_topic_option(broker, "retention.ms", &(hours * 3_600_000).to_string()).await?;
             self.sleep(200).await;

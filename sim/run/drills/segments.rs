@@ -138,7 +138,7 @@ impl Drills {
         let (disk, fails) = (self.world.disk(0), self.prng.fork(1).happens(0.5));
         if fails {
             let next = disk.with_volume(|volume| segment_path(&self.dir_of_log(volume), Offset(1)));
-            disk.arm(Fault::FailWrite, Some(&next), self.prng.fork(2));
+            disk.arm(Fault::FailOpen, Some(&next), self.prng.fork(2));
             disk.arm(Fault::FailRemove, Some(&next.with_extension("snapshot")), self.prng.fork(3));
         }
         let is_taken = self.send(0, 0, records(2_000_000)).await.is_ok_and(|it| it.error_code == 0);

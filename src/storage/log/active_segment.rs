@@ -282,6 +282,17 @@ impl<F: File> ActiveSegment<F> {
         self.log(disk, dir).map(drop)
     }
 
+    /// Creates the file of a segment that follows another one. One call does that, so that no
+    /// second call can fail and leave the file behind.
+    pub fn create_next<D: Disk<File = F>>(&mut self, disk: &D, dir: &Path) -> io::Result<()> {
+        assert_eq!(self.size, 0, "a segment is created before it is written to");
+        match disk.open(&segment_path(dir, self.base, FileKind::Log), Open::New) {
+            // The bytes of a file that has this name already are no part of the log.
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => self.cut_file(disk, dir),
+            created => created.map(|file| self.log = Some(file)),
+        }
+    }
+
     /// Creates the file of records.
     pub fn create<D: Disk<File = F>>(&mut self, disk: &D, dir: &Path) -> io::Result<()> {
         assert_eq!(self.size, 0, "a segment is created before it is written to");

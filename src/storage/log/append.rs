@@ -307,14 +307,13 @@ impl<E: Env> Log<E> {
                 self.segments.write_snapshot(base, &producer_snapshot::encode(&self.producers))?,
             ),
         };
-        let rolled = self.segments.roll(base, now_ms).inspect_err(|error| {
-            // The old segment may go on beyond `base`. A start would then take these files for its end.
-            self.failed |=
-                !is_out_of_resources(error) && self.segments.remove_unused(base).is_err();
-            self.failed |= snapshot.is_some() && self.segments.remove_snapshot(base).is_err();
-            self.pending_flush.on_directory_changed();
-        });
-        let closed = rolled?;
+        let closed = match self.segments.roll(base, now_ms) {
+            Ok(closed) => closed,
+            Err(error) => {
+                self.undo_roll(base, snapshot);
+                return Err(error);
+            }
+        };
         if u64::from(closed.size()) > SMALL_SEGMENT_BYTES_MAX {
             self.pending_checkpoint.on_checksums_changed();
         }
@@ -324,5 +323,22 @@ impl<E: Env> Log<E> {
         self.pending_flush.on_segment_closed(closed.log_if_open());
         self.pending_checkpoint.on_segment_closed(closed.base(), closed.index_files());
         Ok(())
+    }
+
+    /// Removes the files of a roll that has failed, whatever its error was. The old segment may go
+    /// on beyond `base`, and a start would then take these files for its end.
+    fn undo_roll(&mut self, base: Offset, snapshot: Option<FileOf<E>>) {
+        self.failed |= self.segments.remove_unused(base).is_err();
+        self.pending_flush.on_directory_changed();
+
+        let Some(snapshot) = snapshot else { return };
+        match self.segments.remove_snapshot(base) {
+            Ok(()) => {}
+            // A snapshot at the end of the log stays right, as that of a checkpoint does.
+            Err(error) if is_out_of_resources(&error) && base == self.end() => {
+                self.pending_checkpoint.on_snapshot(base, snapshot);
+            }
+            Err(_) => self.failed = true,
+        }
     }
 }

@@ -381,8 +381,7 @@ impl<E: Env> Segments<E> {
     pub fn roll(&mut self, base: Offset, now_ms: i64) -> io::Result<ActiveSegment<FileOf<E>>> {
         assert!(base > self.active.base(), "segments do not overlap");
         let mut next = ActiveSegment::new(base, now_ms);
-        // The files may have bytes of an earlier attempt, which are not part of the log.
-        next.cut_file(self.env.disk(), &self.dir)?;
+        next.create_next(self.env.disk(), &self.dir)?;
         let old = std::mem::replace(&mut self.active, next);
         Arc::make_mut(&mut self.closed).push(old.closed(now_ms));
         self.handles.add(base);
@@ -390,10 +389,16 @@ impl<E: Env> Segments<E> {
         Ok(old)
     }
 
-    /// Removes the empty file that a failed `roll` may have left.
+    /// Removes the file that a failed `roll` may have left. A full disk may refuse even a removal,
+    /// so none is tried if there is no file.
     pub fn remove_unused(&self, base: Offset) -> io::Result<()> {
         assert!(base > self.active.base(), "only a segment that was never active is unused");
-        deleted_files::remove_if_exists(&self.env, &segment_path(&self.dir, base, FileKind::Log))
+        let path = segment_path(&self.dir, base, FileKind::Log);
+        if matches!(self.env.disk().exists(&path), Ok(false)) {
+            return Ok(());
+        }
+
+        deleted_files::remove_if_exists(&self.env, &path)
     }
 
     /// Closes the files, and frees the buffers.

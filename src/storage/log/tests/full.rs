@@ -3,6 +3,8 @@
 
 use std::io::{self, IoSlice};
 
+use ottla_testkit::memory::Call;
+
 use super::*;
 use crate::env::disk::{File, Open};
 use crate::log::append::AppendError;
@@ -285,5 +287,42 @@ fn a_cut_to_the_metadata_snapshot_is_durable_after_a_failed_sync_and_a_restart()
             open(env.with_disk(env.disk().after_power_loss(|_| 0)), 2).await.end(),
             Offset(2)
         );
+    });
+}
+
+/// Lets `count` writes or removals find no space, after `skipped` of them have succeeded.
+fn refuse_changes(env: &MemoryEnv, skipped: usize, count: usize) {
+    let mut calls = 0..;
+    env.disk().set_hook(move |_, call| {
+        let is_change = matches!(call, Call::Write | Call::Remove);
+        match is_change && (skipped..skipped + count).contains(&calls.next().unwrap()) {
+            true => Err(io::ErrorKind::StorageFull.into()),
+            false => Ok(()),
+        }
+    });
+}
+
+#[test]
+fn a_roll_that_finds_no_space_in_any_call_costs_no_later_record() {
+    run(async {
+        for (skipped, count) in (0..12).flat_map(|skipped| [(skipped, 1), (skipped, 9)]) {
+            let env = memory();
+            let (mut log, _) = open(&env, &small(), unclean(Offset(0))).await.unwrap();
+            append(&mut log, &numbered(Some((1, 0)), 1, 1000, 0));
+            sync(&mut log).await;
+
+            refuse_changes(&env, skipped, count);
+            _ = log.append_as_leader(&batch(1, 1200, 0), LeaderEpoch(0), AppendOrigin::Client, 0);
+            refuse_changes(&env, 0, 0);
+
+            // The small batches still fit the old segment.
+            for (sequence, bytes) in [(1, 10), (2, 10), (3, 1200)] {
+                append(&mut log, &numbered(Some((1, sequence)), 1, bytes, 0));
+                sync(&mut log).await;
+            }
+            let (again, _) = open(&env, &small(), unclean(Offset(0))).await.unwrap();
+            assert_eq!(all(&again).await, all(&log).await, "{count} calls after {skipped}");
+            assert_eq!(again.producers(), log.producers());
+        }
     });
 }
