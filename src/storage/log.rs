@@ -529,6 +529,7 @@ impl<E: Env> Log<E> {
     /// Snapshots are written and removed here, under the lock of the log, so a truncation knows all of them. One
     /// that it missed would later pass for the state after other records.
     fn checkpoint(&mut self, with_snapshot: bool) -> io::Result<LogCheckpoint<E>> {
+        self.segments.cut_txn_index()?;
         let point = self.recovery_point();
 
         // A truncation may have removed the segment behind the cleaned batches. Its snapshot stays,
@@ -692,6 +693,7 @@ impl<E: Env> Log<E> {
 
     fn prepare_truncation(&mut self, to: Offset) -> io::Result<Truncation<E>> {
         self.segments.check_indexes_written()?;
+        self.segments.cut_txn_index()?;
         self.segments.write_index()?;
         let snapshots = self.pending_checkpoint.snapshots();
         let snapshots = snapshots.iter().copied().filter(|at| *at <= to).collect();

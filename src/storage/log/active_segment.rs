@@ -29,6 +29,8 @@ pub struct ActiveSegment<F> {
     txn_index: Option<TxnChecksum>,
     /// A write has failed, so there may be bytes beyond `size`.
     has_partial_write: bool,
+    /// The transaction index may end with the entry of a marker that was never written.
+    pub(super) has_stale_txn_entry: bool,
     /// See `ClosedSegment`.
     pub(super) has_index_fault: bool,
     /// The positions of the latest batches, the newest last. Reads near the end need no index file because
@@ -65,6 +67,7 @@ impl<F> ActiveSegment<F> {
             index: SegmentIndex::default(),
             txn_index: None,
             has_partial_write: false,
+            has_stale_txn_entry: false,
             has_index_fault: false,
             recent: VecDeque::new(),
             flushes: [(base, 0); FLUSHES_REMEMBERED],

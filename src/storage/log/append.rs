@@ -197,6 +197,7 @@ impl<E: Env> Log<E> {
             return Err(AppendError::TruncationUnsynced);
         }
         self.segments.check_indexes_written()?;
+        self.segments.cut_txn_index()?;
         if self.should_roll(batch, 0, now_ms) {
             // A gap in the leader's log goes into the new segment if its index can hold that. Recovery takes a
             // gap between two segments for lost records.
@@ -238,8 +239,11 @@ impl<E: Env> Log<E> {
         let indexed = txn_index.write_at(at, &[IoSlice::new(&entry.encode())]);
         let written = indexed.and_then(|()| self.write_records(parts));
         // The transaction is still open. Even a write that has failed may have left the whole entry.
-        if written.is_err() && txn_index.set_len(at).is_err() {
-            self.failed = true;
+        if written.is_err()
+            && let Err(error) = txn_index.set_len(at)
+        {
+            self.segments.on_abort_failed();
+            self.failed |= !is_out_of_resources(&error);
         }
         written?;
 

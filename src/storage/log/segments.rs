@@ -325,6 +325,23 @@ impl<E: Env> Segments<E> {
         Ok((file, before.is_none()))
     }
 
+    /// To be called when an abort was not written, although its entry may be in the index.
+    pub fn on_abort_failed(&mut self) {
+        self.active.has_stale_txn_entry = true;
+    }
+
+    /// Removes the entry of a failed abort, if there is one. That must succeed before any append,
+    /// roll or checkpoint, because the transaction is still open and may commit.
+    pub fn cut_txn_index(&mut self) -> io::Result<()> {
+        if self.active.has_stale_txn_entry {
+            let kept = self.active.txn_index().expect("an abort opens the index first");
+            let path = segment_path(&self.dir, self.active.base(), FileKind::TxnIndex);
+            self.env.disk().open(&path, Open::Existing)?.set_len(kept.bytes().into())?;
+            self.active.has_stale_txn_entry = false;
+        }
+        Ok(())
+    }
+
     /// To be called when the transaction index of the segment at `base` was written or checked.
     pub fn set_txn_index(&mut self, base: Offset, checksum: TxnChecksum) {
         match self.closed.binary_search_by_key(&base, |closed| closed.base) {
@@ -370,6 +387,7 @@ impl<E: Env> Segments<E> {
     /// Completes the files of the active segment, so that it can be closed.
     pub fn complete_active(&mut self) -> io::Result<()> {
         self.check_indexes_written()?;
+        self.cut_txn_index()?;
         if self.active.has_partial_write() {
             self.active.cut_file(self.env.disk(), &self.dir)?;
         }

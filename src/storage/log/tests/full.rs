@@ -10,7 +10,9 @@ use crate::env::disk::{File, Open};
 use crate::log::append::AppendError;
 use crate::log::checkpoint::LogCheckpoint;
 use crate::log::segment::{FileKind, segment_path};
+use crate::log::txn_marker::TxnMarker;
 use crate::log::write_error::{WriteError, is_out_of_resources};
+use crate::types::ProducerIdAndEpoch;
 
 async fn try_checkpoint(log: &mut Log<MemoryEnv>) -> Result<(), WriteError> {
     let begun = log.begin_checkpoint();
@@ -324,5 +326,34 @@ fn a_roll_that_finds_no_space_in_any_call_costs_no_later_record() {
             assert_eq!(all(&again).await, all(&log).await, "{count} calls after {skipped}");
             assert_eq!(again.producers(), log.producers());
         }
+    });
+}
+
+#[test]
+fn an_abort_that_a_full_disk_cannot_take_back_at_once_neither_fails_the_log_nor_hides_a_commit() {
+    run(async {
+        let env = memory();
+        let (mut log, _) = open(&env, &small(), unclean(Offset(0))).await.unwrap();
+        let producer = ProducerIdAndEpoch { id: ProducerId(1), epoch: 0 };
+        let mut records = BatchBuilder::new(BatchOptions {
+            producer: Some(build::Producer { id: producer.id, epoch: 0, base_sequence: 0 }),
+            transactional: true,
+            ..BatchOptions::default()
+        });
+        records.push(NewRecord::default());
+        append(&mut log, &records.build_batch());
+        let marker =
+            |aborts| TxnMarker { producer, aborts, coordinator_epoch: 0, raises_epoch: false };
+        let index = segment_path(Path::new(DIR), Offset(0), FileKind::TxnIndex);
+
+        // The index is created and gets its entry. The marker and all truncations find no space.
+        refuse_changes(&env, 2, 100);
+        log.append_marker(&marker(true), LeaderEpoch(0), 0).unwrap_err();
+        assert!(!log.is_failed() && !env.disk().contents(&index).unwrap().is_empty());
+        assert!(matches!(try_checkpoint(&mut log).await, Err(WriteError::DiskFull(_))));
+
+        refuse_changes(&env, 0, 0);
+        log.append_marker(&marker(false), LeaderEpoch(0), 0).unwrap();
+        assert!(env.disk().contents(&index).unwrap().is_empty());
     });
 }
