@@ -70,13 +70,13 @@ def test_a_check_of_all_topics_is_no_refusal_of_a_client(node):
 def test_a_record_after_a_trim_does_not_keep_the_space(keep, tmp_path):
     cluster = keep(Cluster(tmp_path, ["ottla"] * 2)).start()
     ottla(cluster, "topic", "create", "orders", "-p", 1, "-r", 2)
-    ottla(cluster, "produce", "orders", stdin="old\n")
+    ottla(cluster, "produce", "orders", stdin=("x" * 500_000 + "\n") * 40)
     cluster.wait_until_in_sync("orders")
     ottla(cluster, "topic", "trim", "orders", "--before", "end", "--yes")
 
     ottla(cluster, "produce", "orders", stdin="new\n")
     for node in cluster.nodes.values():
-        wait_until((node.data / "orders-0" / f"{1:020}.log").exists, 20)
+        wait_until((node.data / "orders-0" / f"{40:020}.log").exists, 20)
 
 
 class TwoRacks(Cluster):

@@ -149,6 +149,9 @@ bounds! {
         /// A truncation unlinks a segment of up to this size itself, which is about as quick as a
         /// rename.
         UnlinkedBytes = MIB, from 1;
+        /// After a trim of all records, the next one begins a new segment if the active one has so
+        /// many bytes.
+        TrimmedSegmentBytes = 16 * MIB, from 1;
         /// A stop waits for the writeback of so many logs.
         WrittenBackLogs = 512, from 1;
         /// A directory with at least this many logs is synced as a whole after a crash. Each log by

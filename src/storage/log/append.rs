@@ -212,11 +212,12 @@ impl<E: Env> Log<E> {
         let durable_end = self.offsets.durable_end();
 
         // A segment whose records are all trimmed goes at the next check of the retention. A single
-        // new record in it would keep all its space.
+        // new record in it would keep all its space. A small segment is not worth the files of a
+        // roll, because an application may trim each record that it has read.
         let active = self.segments.active();
         let is_trimmed =
-            self.start() >= self.end() && active.size() > 0 && durable_end > active.base();
-        (is_trimmed && pending_bytes == 0)
+            self.start() >= self.end() && pending_bytes == 0 && durable_end > active.base();
+        (is_trimmed && self.env().reaches(Bound::TrimmedSegmentBytes, active.size() as usize))
             || self.segments.should_roll(batch, pending_bytes, now_ms, &self.config, durable_end)
     }
 

@@ -275,3 +275,25 @@ fn an_idle_log_is_small() {
     let bytes = size_of::<Log<TokioEnv>>();
     assert!(bytes <= 700, "{bytes} bytes, and a broker has 100,000 of them");
 }
+
+#[test]
+fn a_trim_of_all_records_ends_only_a_segment_that_is_worth_freeing() {
+    run(async {
+        let config = LogConfig::default();
+        let (mut log, _) = open(&memory(), &config, unclean(Offset(0))).await.unwrap();
+        let mut append_and_trim = async |bytes| {
+            append(&mut log, &batch(1, bytes, 0));
+            sync(&mut log).await;
+            log.raise_start(log.end());
+            log.segment_count()
+        };
+
+        for _ in 0..20 {
+            assert_eq!(append_and_trim(100).await, 1);
+        }
+        let large = crate::types::bound::Bound::TrimmedSegmentBytes.in_production();
+        assert_eq!(append_and_trim(large).await, 1);
+        assert_eq!(append_and_trim(100).await, 2);
+        assert_eq!(append_and_trim(100).await, 2);
+    });
+}
