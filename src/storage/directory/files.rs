@@ -145,6 +145,14 @@ impl DirectoryFiles {
     /// Writes `meta.properties` if it is missing. To be called before anything else is written.
     pub async fn format(&self) -> Result<(), DirectoryError> {
         if !self.is_formatted() && !self.has_failed_at_start() {
+            // An operator, or a process that was killed, may have just created the directory. Once
+            // it has `meta.properties`, no start needs anything of its parent.
+            let disk = self.env.disk();
+            if sync_name(disk, &self.path).await? == Parent::Foreign && disk.has_syncfs(&self.path)
+            {
+                disk.sync_all(&self.path).await.map_err(io_error("sync", &self.path))?;
+            }
+
             let text = self.properties.render_for(self.access());
             self.replace(meta_properties::FILE_NAME, &text).await?;
             self.is_formatted.store(true, Ordering::Relaxed);
@@ -275,9 +283,6 @@ impl DirectoryFiles {
         let disk = self.env.disk();
         let contents = atomic_write::read(disk, &path).await.map_err(io_error("read", &path))?;
         let Some(contents) = contents else {
-            if let Some(parent) = self.path.parent().filter(|parent| *parent != Path::new("")) {
-                disk.sync_dir(parent).await.map_err(io_error("sync", parent))?;
-            }
             disk.sync_dir(&self.path).await.map_err(io_error("sync", &self.path))?;
             return Ok(None);
         };
@@ -389,6 +394,26 @@ impl DirectoryFiles {
     }
 }
 
+/// Whether the node can sync the parent of a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Parent {
+    Synced,
+    /// The node may not list the parent, or its file system is read-only and has no sync.
+    Foreign,
+}
+
+/// Makes the name of the directory at `path` durable, if its parent allows that.
+pub(super) async fn sync_name<D: Disk>(disk: &D, path: &Path) -> Result<Parent, DirectoryError> {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
+
+    let parent = atomic_write::parent(path);
+    let Err(error) = disk.sync_dir(parent).await else { return Ok(Parent::Synced) };
+    match error.kind() {
+        PermissionDenied | InvalidInput | ReadOnlyFilesystem | Unsupported => Ok(Parent::Foreign),
+        _ => Err(io_error("sync", parent)(error)),
+    }
+}
+
 /// Removes the files one by one, because a log may be very large.
 async fn remove_log<D: Disk>(disk: &D, path: &Path) -> io::Result<()> {
     for entry in disk.list(path)? {
@@ -435,7 +460,7 @@ pub mod tests {
     use std::io::IoSlice;
 
     use ottla_os::TokioEnv;
-    use ottla_testkit::memory::MemoryEnv;
+    use ottla_testkit::memory::{Call, MemoryEnv};
     use tempfile::TempDir;
 
     use super::*;
@@ -505,6 +530,33 @@ pub mod tests {
         let oldest = |_| 0;
         let left = env.disk().after_power_loss(oldest);
         assert!(left.exists(&log).unwrap(), "{:?}", left.paths());
+    }
+
+    #[tokio::test]
+    async fn only_a_new_directory_asks_for_a_sync_of_its_parent_and_can_do_without() {
+        for refusal in [io::ErrorKind::PermissionDenied, io::ErrorKind::InvalidInput] {
+            let env = MemoryEnv::new(TokioEnv::new(tokio::runtime::Handle::current()));
+            let path = Path::new("/disk/data");
+            env.disk().put(Path::new("/disk/other"), Vec::new());
+            env.disk().create_dir_all(path).unwrap();
+
+            // The first sync is that of the parent.
+            let mut refusal = Some(refusal);
+            env.disk().set_hook(move |_, call| match refusal.take_if(|_| call == Call::Sync) {
+                Some(refusal) => Err(refusal.into()),
+                None => Ok(()),
+            });
+            assert!(open(&env.erased(), path).await.unwrap().is_formatted());
+
+            let mut syncs = 0;
+            env.disk().set_hook(move |_, call| {
+                syncs += usize::from(call == Call::Sync);
+                assert!(syncs <= 1, "a start after a crash syncs only the directory itself");
+                Ok(())
+            });
+            let again = open(&env.erased(), path).await.unwrap();
+            assert_eq!(again.take_clean_shutdown().await.unwrap(), None);
+        }
     }
 
     #[test]

@@ -13,7 +13,7 @@ use crate::env::erased::DynEnv;
 use crate::types::{DirectoryId, NodeId, Uuid};
 
 use super::error::{DirectoryError, UNFINISHED_RESTORE, io_error, malformed};
-use super::files::{DirectoryFiles, DirectoryLock, IGNORED, LOCK, read_text};
+use super::files::{DirectoryFiles, DirectoryLock, IGNORED, LOCK, read_text, sync_name};
 use super::from_kafka;
 
 /// The node that opens the directories.
@@ -129,19 +129,16 @@ fn is_disk_failure(error: &DirectoryError) -> bool {
 
 /// Creates `path`, durably.
 async fn create<D: Disk>(disk: &D, path: &Path) -> Result<(), DirectoryError> {
-    let mut parents_changed = Vec::new();
+    let mut missing = Vec::new();
     for ancestor in path.ancestors().filter(|ancestor| !ancestor.as_os_str().is_empty()) {
         if disk.exists(ancestor).map_err(io_error("look at", ancestor))? {
             break;
         }
-        match ancestor.parent() {
-            Some(parent) if !parent.as_os_str().is_empty() => parents_changed.push(parent),
-            _ => parents_changed.push(Path::new(".")),
-        }
+        missing.push(ancestor);
     }
     disk.create_dir_all(path).map_err(io_error("create", path))?;
-    for parent in parents_changed.into_iter().rev() {
-        disk.sync_dir(parent).await.map_err(io_error("sync", parent))?;
+    for created in missing.into_iter().rev() {
+        sync_name(disk, created).await?;
     }
     Ok(())
 }

@@ -64,7 +64,8 @@ fn unnamed(path: &Path) -> PathBuf {
     name.into()
 }
 
-fn parent(path: &Path) -> &Path {
+/// The directory that has the name `path`.
+pub(crate) fn parent(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),

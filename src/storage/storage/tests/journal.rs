@@ -194,9 +194,9 @@ fn the_mark_of_a_clean_stop_counts_for_nothing_beside_a_journal() {
 fn a_write_error_of_the_last_process_does_not_stop_the_replay() {
     let crashed = Crashed::new();
     let syncs = AtomicUsize::new(0);
-    // The syncs of the log directory and of its parent come before that of the segment.
+    // The sync of the log directory comes before that of the segment.
     crashed.disk.set_hook(move |_, call| match call {
-        Call::Sync if syncs.fetch_add(1, Ordering::Relaxed) == 2 => Err(io::Error::other("EIO")),
+        Call::Sync if syncs.fetch_add(1, Ordering::Relaxed) == 1 => Err(io::Error::other("EIO")),
         _ => Ok(()),
     });
 
