@@ -108,7 +108,6 @@ impl<E: Env> Executor<'_, E> {
             Step::Sync(files) => self.sync(files).await,
             Step::SyncDirectory => disk.sync_dir(place.dir).await,
             Step::SyncParent => disk.sync_dir(place.dir.parent().unwrap_or(Path::new("."))).await,
-            Step::SyncFileSystem => disk.sync_all(place.dir).await,
         }
     }
 

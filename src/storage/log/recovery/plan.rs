@@ -26,14 +26,10 @@ pub mod snapshots;
 pub mod start;
 pub mod txn_index;
 
-/// Up to this many files are synced one by one. More are synced with one sync of the whole file system.
-const SINGLE_MAX: usize = 4;
-
 /// The step that makes `files` durable, unless the owner of the log does that.
 fn sync(known: &Known, files: Vec<FileName>) -> Option<Step> {
     match (known.syncer, files.len()) {
         (Syncer::Owner, _) | (Syncer::Log, 0) => None,
-        (Syncer::Log, 1..=SINGLE_MAX) => Some(Step::Sync(files)),
-        (Syncer::Log, _) => Some(Step::SyncFileSystem),
+        (Syncer::Log, _) => Some(Step::Sync(files)),
     }
 }

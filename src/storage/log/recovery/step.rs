@@ -96,7 +96,6 @@ pub enum Step {
     Sync(Vec<FileName>),
     SyncDirectory,
     SyncParent,
-    SyncFileSystem,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -176,7 +175,6 @@ impl Step {
             Step::WriteSnapshot { offset, .. } => Some(FileName::live(*offset, FileKind::Snapshot)),
             Step::Sync(files) => files.first().filter(|_| files.len() == 1).cloned(),
             Step::RemoveLater(_) | Step::SyncDirectory | Step::SyncParent => None,
-            Step::SyncFileSystem => None,
         }
     }
 
@@ -201,8 +199,7 @@ impl Step {
             | Step::TrimIndexes { .. }
             | Step::Sync(_)
             | Step::SyncDirectory
-            | Step::SyncParent
-            | Step::SyncFileSystem => false,
+            | Step::SyncParent => false,
         }
     }
 
@@ -270,7 +267,6 @@ impl fmt::Display for Step {
             Step::Sync(files) => write!(f, "sync {}", listed(files)),
             Step::SyncDirectory => f.write_str("sync the directory"),
             Step::SyncParent => f.write_str("sync the parent directory"),
-            Step::SyncFileSystem => f.write_str("sync the file system"),
         }
     }
 }
