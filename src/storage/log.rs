@@ -11,6 +11,7 @@
 //! records, `recovery` for a log that is opened.
 
 use std::io;
+use std::num::NonZeroU32;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -38,7 +39,7 @@ use crate::log::timestamp_lookup::TimestampLookup;
 use crate::log::truncate::{PreparedTruncation, TruncateError, Truncation};
 use crate::log::write_error::is_out_of_resources;
 use crate::types::bound::{Bound, Work};
-use crate::types::{LeaderEpoch, Offset};
+use crate::types::{Instant, LeaderEpoch, Offset};
 
 mod active_segment;
 pub mod append;
@@ -108,8 +109,9 @@ pub struct Log<E: Env> {
     cleaned_end: Option<Offset>,
     /// After a failed write, memory and disk may differ. Then nothing more is appended.
     failed: bool,
-    /// The disk has failed an append, and none has succeeded since.
-    has_append_failed: bool,
+    /// When the disk first failed an append. `None` again once one has succeeded. These are
+    /// milliseconds that wrap around, because an `Instant` would take 16 bytes in every log.
+    appends_fail_since: Option<NonZeroU32>,
 }
 
 /// The options of one log, in Kafka's words and units.
@@ -227,9 +229,13 @@ impl<E: Env> Log<E> {
         self.failed
     }
 
-    /// Notes that the disk has failed an append. Returns whether it has also failed the one before.
-    pub(crate) fn on_failed_append(&mut self) -> bool {
-        std::mem::replace(&mut self.has_append_failed, true)
+    /// Notes that the disk has failed an append. If it has also failed the one before, this returns
+    /// for how long it has failed them all.
+    pub(crate) fn on_failed_append(&mut self, now: Instant) -> Option<Duration> {
+        let now_ms = NonZeroU32::MIN.saturating_add(now.0.as_millis() as u32);
+        let since_ms = self.appends_fail_since;
+        self.appends_fail_since = since_ms.or(Some(now_ms));
+        since_ms.map(|since| Duration::from_millis(now_ms.get().wrapping_sub(since.get()).into()))
     }
 
     pub fn latest_epoch(&self) -> Option<LeaderEpoch> {

@@ -71,6 +71,7 @@ impl Drills {
             let failing = Some(Path::new(SECOND_DIR));
             (3..9).for_each(|nth| disk.arm(Fault::FailWrite, failing, self.prng.fork(nth)));
             self.produce(leader, 10).await?;
+            self.sleep(1100).await;
         }
         self.produce(leader, 10).await?;
         within!(self, 3000 + PROMPT_MS, self.takes_records(follower).await);

@@ -3,8 +3,8 @@
 //! | Error | Remedy |
 //! |---|---|
 //! | No space, for a write that may use the disk reserve | A part of the reserve is freed, and the write is retried |
-//! | No space, or no file descriptor | The write waits. A directory that stays full is impaired |
-//! | Any other failed append | It has no effect, and the next one may succeed. If that fails too, the directory goes offline |
+//! | No space, no file descriptor, or no memory | The write waits. A directory that stays full is impaired |
+//! | Any other failed append | It has no effect, and the next one may succeed. If all fail for a second, the directory goes offline |
 //! | Any other failed write, and every failed sync | The directory goes offline: its state is unknown |
 
 use std::io;
@@ -14,12 +14,18 @@ use ottla_base::warn;
 
 use crate::directory::flusher::Flusher;
 use crate::directory::reserve::ReserveUse;
+use crate::env::Env;
+use crate::env::clock::Clock;
 use crate::env::erased::DynEnv;
 use crate::log::Log;
 use crate::log::write_error::{WriteError, is_out_of_resources};
 
 /// How long a task that found the disk full waits before it tries again.
 pub const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// For so long all appends to a log must fail before its directory is given up. Clients send
+/// several requests at once, so one short fault can fail many appends.
+const FAILING_APPENDS_TIME: Duration = Duration::from_secs(1);
 
 /// What the caller of a failed write does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,14 +62,17 @@ impl Flusher {
             return self.warn_disk_full(error);
         }
 
-        let is_repeated = log.on_failed_append();
+        let now = log.env().clock().now();
+        let failing_for = log.on_failed_append(now);
         let dir = log.dir().display();
-        if is_repeated {
-            let why = format!("two appends in a row to {dir} have failed: {error}");
-            self.take_offline(io::Error::new(error.kind(), why));
-        } else {
-            warn!(log = %dir, %error,
-                "an append has failed: if the next one fails too, the log directory goes offline");
+        match failing_for {
+            None => warn!(log = %dir, %error,
+                "an append has failed: if all fail for a second, the log directory goes offline"),
+            Some(time) if time >= FAILING_APPENDS_TIME => {
+                let why = format!("all appends to {dir} have failed for a second: {error}");
+                self.take_offline(io::Error::new(error.kind(), why));
+            }
+            Some(_) => {}
         }
     }
 
@@ -71,5 +80,42 @@ impl Flusher {
     pub fn check_sync(&self, synced: io::Result<()>) -> io::Result<()> {
         let synced = synced.map_err(WriteError::of_sync);
         synced.inspect_err(|error| _ = self.on_error(error, None)).map_err(WriteError::into_io)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+    use std::sync::Arc;
+
+    use ottla_os::TokioEnv;
+    use ottla_testkit::memory::MemoryEnv;
+
+    use super::*;
+    use crate::env::disk::Disk;
+    use crate::types::{DirectoryId, Offset, TopicId};
+
+    #[tokio::test]
+    async fn a_directory_outlasts_a_burst_of_failed_appends_and_any_lack_of_memory() {
+        let real = TokioEnv::new(tokio::runtime::Handle::current());
+        let (memory, clock) = MemoryEnv::with_manual_clock(real);
+        let env = memory.erased();
+        let path = Path::new("/data/t-0");
+        memory.disk().put(&path.with_file_name("meta.properties"), Vec::new());
+        memory.disk().create_dir_all(path).unwrap();
+        let created =
+            Log::create_boxed(env.clone(), path, TopicId([1; 16]), Arc::default(), Offset(0), 0);
+        let mut log = created.await.unwrap();
+        let flusher = Flusher::start(&env, Path::new("/data"), DirectoryId([1; 16]));
+
+        let (enomem, eio) = (12, 5);
+        let mut is_offline_after = |pause_ms, number| {
+            clock.advance(Duration::from_millis(pause_ms));
+            flusher.on_append_error(&mut log, &io::Error::from_raw_os_error(number));
+            flusher.offline().is_some()
+        };
+        assert!((0..5).all(|_| !is_offline_after(1000, enomem)));
+        assert!((0..10).all(|_| !is_offline_after(100, eio)));
+        assert!(is_offline_after(100, eio));
     }
 }

@@ -50,7 +50,7 @@ use crate::log::Log;
 use crate::log::append::AppendError;
 use crate::log::flush_batch::FlushBatch;
 use crate::log::small_appends::Unflushed;
-use crate::log::write_error::{is_disk_full, is_too_many_open_files};
+use crate::log::write_error::{is_disk_full, is_out_of_memory, is_too_many_open_files};
 use crate::log::writeback::{SegmentPrefix, Writeback};
 use crate::metrics::histogram::{Distribution, Histogram};
 use crate::types::{DirectoryId, Instant, Offset, TopicIdPartition};
@@ -312,7 +312,7 @@ impl Flusher {
         self.shared.go_offline(error);
     }
 
-    /// Logs from time to time that the disk is full, or that too many files are open. Writes are retried
+    /// Logs from time to time that space, descriptors or memory are lacking. Writes are retried
     /// meanwhile.
     pub fn warn_disk_full(&self, error: &io::Error) {
         if is_disk_full(error) {
@@ -327,6 +327,9 @@ impl Flusher {
             if is_too_many_open_files(error) {
                 warn!(%directory, %error, "too many open files: records are rejected, and checkpoints \
                     wait, until others are closed; raise the limit (ulimit -n)");
+            } else if is_out_of_memory(error) {
+                warn!(%directory, %error, "out of memory: records are rejected, and checkpoints \
+                    wait, until the kernel has some; give the machine or the container more");
             } else {
                 warn!(%directory, %error,
                     "out of disk space: records are rejected, and checkpoints wait, until there is some");

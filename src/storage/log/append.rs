@@ -282,7 +282,7 @@ impl<E: Env> Log<E> {
             // There is a gap, so the leader has compacted its log.
             self.allow_gaps();
         }
-        self.has_append_failed = false;
+        self.appends_fail_since = None;
         self.offsets.on_appended(batch.base_offset(), batch.next_offset());
         self.segments.on_appended(batch, self.config.index_interval_bytes);
         let is_new = self.epochs.assign(batch.leader_epoch(), batch.base_offset());

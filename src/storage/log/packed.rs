@@ -69,11 +69,11 @@ impl<E: Env> Log<E> {
             pending_checkpoint,
             cleaned_end,
             failed,
-            has_append_failed,
+            appends_fail_since,
         } = self;
         segments.pack(parent, to)?;
         to.put(&(&**config, offsets, epochs, producers))?;
-        to.put(&(pending_flush, pending_checkpoint, cleaned_end, failed, has_append_failed))
+        to.put(&(pending_flush, pending_checkpoint, cleaned_end, failed, appends_fail_since))
     }
 
     pub fn unpack(env: &E, parent: &Path, from: &mut Unpacker<'_>) -> Log<E> {
@@ -87,7 +87,7 @@ impl<E: Env> Log<E> {
             pending_checkpoint: from.take(),
             cleaned_end: from.take(),
             failed: from.take(),
-            has_append_failed: from.take(),
+            appends_fail_since: from.take(),
         }
     }
 }

@@ -1,13 +1,14 @@
 //! Why a write has failed, and whether it may be tried again.
 //!
-//! A full disk and too many open files are temporary: checkpoints wait, and nothing is lost meanwhile. A
-//! failed sync is never repeated, whatever the error, because written data may be lost.
+//! A full disk, too many open files and a kernel without memory are temporary: checkpoints wait,
+//! and nothing is lost meanwhile. A failed sync is never repeated, whatever the error, because
+//! written data may be lost.
 
 use std::io;
 
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
-    /// The disk is full, or too many files are open. The write had no effect, and may succeed later.
+    /// See `is_out_of_resources`. The write had no effect, and may succeed later.
     #[error("{0}")]
     DiskFull(io::Error),
     /// The state of the disk is unknown.
@@ -46,12 +47,18 @@ pub fn is_too_many_open_files(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(ENFILE | EMFILE))
 }
 
-/// The disk is full, or too many files are open.
-pub fn is_out_of_resources(error: &io::Error) -> bool {
-    is_disk_full(error) || is_too_many_open_files(error)
+/// The kernel had no memory for a call.
+pub(crate) fn is_out_of_memory(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(ENOMEM)
 }
 
-/// Error numbers of Linux: too many open files in the system, in this process.
+/// The disk is full, too many files are open, or the kernel has no memory.
+pub fn is_out_of_resources(error: &io::Error) -> bool {
+    is_disk_full(error) || is_too_many_open_files(error) || is_out_of_memory(error)
+}
+
+/// Error numbers of Linux: no memory, too many open files in the system, and in this process.
+const ENOMEM: i32 = 12;
 const ENFILE: i32 = 23;
 const EMFILE: i32 = 24;
 
@@ -68,6 +75,8 @@ mod tests {
         }
         let files = io::Error::from_raw_os_error(EMFILE);
         assert!(matches!(WriteError::of_write(files), WriteError::DiskFull(_)));
+        let memory = io::Error::from_raw_os_error(ENOMEM);
+        assert!(matches!(WriteError::of_write(memory), WriteError::DiskFull(_)));
         let other = error(io::ErrorKind::ReadOnlyFilesystem);
         assert!(matches!(WriteError::of_write(other), WriteError::Failed(_)));
     }

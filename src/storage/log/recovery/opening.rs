@@ -219,7 +219,7 @@ impl<'a, E: Env> Opening<'a, E> {
             pending_checkpoint: PendingCheckpoint::created(),
             cleaned_end: None,
             failed: false,
-            has_append_failed: false,
+            appends_fail_since: None,
         })
     }
 
@@ -467,7 +467,7 @@ impl<'a, E: Env> Opening<'a, E> {
             pending_checkpoint,
             cleaned_end: self.known.cleaned_end,
             failed: false,
-            has_append_failed: false,
+            appends_fail_since: None,
         })
     }
 
