@@ -126,8 +126,6 @@ struct State {
     is_under_replicated: bool,
     /// How many cleaned or repaired segments have taken the place of old ones.
     replacements: u64,
-    /// The latest append time of records in this partition.
-    last_append_time_ms: i64,
     /// Segments whose damage was logged.
     damage_reported: BTreeSet<Offset>,
     reported: ReportedSegments,
@@ -183,7 +181,6 @@ impl Partition {
             unavailable: None,
             is_under_replicated: false,
             replacements: 0,
-            last_append_time_ms: 0,
             damage_reported: BTreeSet::new(),
             reported: ReportedSegments::default(),
             remote: None,

@@ -32,17 +32,17 @@ const CHECKPOINT_MS: u64 = 70_000;
 const MAX_TIMESTAMP: i64 = -3;
 
 impl Drills {
-    /// Append times do not go back with the clock.
+    /// Append times follow the clock, also back from a time that was wrong.
     pub(super) async fn append_times(&mut self) -> Outcome {
         let node = self.any_broker();
         self.create(&[node], &[("message.timestamp.type", "LogAppendTime")]).await?;
         let mut times_ms = vec![];
-        for jump_ms in [-5000, 6000, 0] {
+        for jump_ms in [60_000, -60_000, 0] {
             times_ms.push(self.send(node, 0, batch(None, 1, 10)).await?.log_append_time_ms);
             self.world.clock(node).jump_wall(jump_ms);
         }
-        let steps = (times_ms[1] - times_ms[0], times_ms[2] > times_ms[0]);
-        expect("step with the clock behind, and whether it goes on", steps, (0, true))
+        let steps = (times_ms[1] > times_ms[0], times_ms[2] < times_ms[1]);
+        expect("whether the time goes ahead with the clock, and back", steps, (true, true))
     }
 
     /// A retry is recognised after retention has deleted all records of its producer, and after a crash.

@@ -174,7 +174,6 @@ impl Partition {
             unavailable: None,
             is_under_replicated,
             replacements,
-            last_append_time_ms,
             damage_reported,
             reported,
             remote,
@@ -196,7 +195,7 @@ impl Partition {
         to.put(&gauges)?;
         log.pack(self.flusher.directory(), &mut to)?;
         to.put(&(replica, verifications, unknown_producers, is_changed, is_under_replicated))?;
-        to.put(&(replacements, last_append_time_ms, damage_reported, remote, eviction))?;
+        to.put(&(replacements, damage_reported, remote, eviction))?;
         waiters.shrink_to_fit();
         Some(PackedState {
             bytes: to.finish(),
@@ -219,7 +218,6 @@ impl Partition {
             is_changed: from.take(),
             is_under_replicated: from.take(),
             replacements: from.take(),
-            last_append_time_ms: from.take(),
             damage_reported: from.take(),
             remote: from.take(),
             eviction: from.take(),

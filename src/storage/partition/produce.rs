@@ -156,7 +156,7 @@ impl Partition {
         state.replica.check_leader(terms.epoch)?;
         state.check_transaction(batch, &terms)?;
         let origin = self.check_first_sequence(&mut state, batch, &terms)?;
-        let stamped = validation.raise_append_time(&mut state.last_append_time_ms, batch);
+        let stamped = validation.with_append_time(batch, self.env.clock());
         let batch = stamped.as_ref().unwrap_or(batch);
         let (epoch, now_ms) = (state.replica.leader_epoch(), validation.now_ms());
         let info = self.write(&mut state, |log| {

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use crate::config::topic::TopicConfig;
 use crate::config::value::{CompressionType, TimestampType};
+use crate::env::clock::Clock;
 use crate::protocol::records::batch::{self, Batch};
 use crate::protocol::records::compression::{Codec, Compression};
 use crate::protocol::records::validate::{
@@ -54,15 +55,11 @@ impl Validation {
         self.rules.now_ms
     }
 
-    /// Append times must not decrease along a log. Other batches may have been appended during a long
-    /// validation. Then the batch gets their time, `latest_ms`.
-    pub fn raise_append_time(&self, latest_ms: &mut i64, batch: &Batch) -> Option<Batch> {
-        if !self.sets_append_time() {
-            return None;
-        }
-        let is_late = self.now_ms() < *latest_ms;
-        *latest_ms = self.now_ms().max(*latest_ms);
-        is_late.then(|| batch.with_log_append_time(*latest_ms))
+    /// The batch with the time of its append, if the topic uses LogAppendTime. Other batches may
+    /// have been appended during a long validation, and times must not decrease along a log. So the
+    /// caller holds the lock of the partition, and the clock is read again.
+    pub fn with_append_time(&self, batch: &Batch, clock: &impl Clock) -> Option<Batch> {
+        self.sets_append_time().then(|| batch.with_log_append_time(clock.wall_ms()))
     }
 
     /// Whether the topic uses LogAppendTime.

@@ -51,6 +51,27 @@ async fn leader_with_marker_at(start: Offset) -> Arc<Partition> {
     partition
 }
 
+#[tokio::test]
+async fn the_append_time_is_that_of_the_append_whatever_the_clock_has_shown_before() {
+    let partition = leader_with_marker_at(Offset(0)).await;
+    let config = TopicConfig {
+        message_timestamp_type: crate::config::value::TimestampType::LogAppendTime,
+        ..TopicConfig::default()
+    };
+    let mut batch = BatchBuilder::new(BatchOptions::default());
+    batch.push(NewRecord::default());
+    let records = batch.build();
+
+    let clock = partition.env.clock();
+    for skew_ms in [1 << 40, 0, -(1 << 30)] {
+        let before_ms = clock.wall_ms();
+        let validation = Validation::new(&records, &config, before_ms + skew_ms, true);
+        let terms = AppendTerms::client(Acks::All, None);
+        let appended = partition.append_validated(&validation.run().unwrap(), &validation, terms);
+        assert!((before_ms..=clock.wall_ms()).contains(&appended.unwrap().log_append_time_ms));
+    }
+}
+
 fn send(partition: &Arc<Partition>, base_sequence: i32, restarts_sequences: bool) -> &'static str {
     let producer = Some(Producer { id: PRODUCER.id, epoch: PRODUCER.epoch, base_sequence });
     let mut batch =
