@@ -22,9 +22,11 @@ pub struct ActiveSegment<F> {
     base: Offset,
     /// Bytes of whole batches. The file may be longer after a failed write.
     size: u32,
-    /// The timestamp of the first batch. `segment.ms` counts from there.
-    first_timestamp_ms: Option<i64>,
+    /// The timestamp of the first batch. `segment.ms` counts from there. Negative if there is none.
+    first_timestamp_ms: i64,
     created_ms: i64,
+    /// When the first batch came, or the segment was reopened. `segment.ms` also counts from there.
+    filling_since_ms: i64,
     index: SegmentIndex,
     txn_index: Option<TxnChecksum>,
     /// A write has failed, so there may be bytes beyond `size`.
@@ -62,8 +64,9 @@ impl<F> ActiveSegment<F> {
         ActiveSegment {
             base,
             size: 0,
-            first_timestamp_ms: None,
+            first_timestamp_ms: -1,
             created_ms,
+            filling_since_ms: created_ms,
             index: SegmentIndex::default(),
             txn_index: None,
             has_partial_write: false,
@@ -85,8 +88,8 @@ impl<F> ActiveSegment<F> {
     ) -> ActiveSegment<F> {
         let mut segment = ActiveSegment::new(loaded.base, now_ms);
         segment.size = u32::try_from(loaded.size).expect("segments stay below 2 GiB");
-        segment.first_timestamp_ms = loaded.first_timestamp_ms.filter(|_| segment.size > 0);
-        if let Some(first_ms @ 0..) = segment.first_timestamp_ms {
+        if let Some(first_ms @ 0..) = loaded.first_timestamp_ms.filter(|_| segment.size > 0) {
+            segment.first_timestamp_ms = first_ms;
             segment.created_ms = first_ms.min(now_ms);
         }
         segment.index = loaded.index;
@@ -160,10 +163,15 @@ impl<F> ActiveSegment<F> {
         must_stay: bool,
     ) -> bool {
         let size = self.size.saturating_add(pending_bytes);
-        let waited_ms = match self.first_timestamp_ms {
-            Some(first) if first >= 0 => batch.max_timestamp_ms().saturating_sub(first),
-            _ => now_ms.saturating_sub(self.created_ms),
+
+        // Retention goes by timestamps, so their span limits a segment. But timestamps that stand
+        // still, or a first one in the future, must not keep it open. Nor must a clock that was
+        // ahead when the segment began, so the clock's time counts in both directions.
+        let span_ms = match self.first_timestamp_ms {
+            first_ms @ 0.. => batch.max_timestamp_ms().saturating_sub(first_ms),
+            _ => 0,
         };
+        let waited_ms = span_ms.max(now_ms.saturating_sub(self.filling_since_ms).saturating_abs());
         let wait_max = config.segment_ms.saturating_sub(config.segment_jitter_ms);
         let far = batch.last_offset().0 - self.base.0 > i64::from(i32::MAX);
         let has_advanced = size > 0 || batch.base_offset() > self.base;
@@ -177,12 +185,21 @@ impl<F> ActiveSegment<F> {
             || (far && has_advanced)
     }
 
+    /// To be called before a write, when it is decided that the segment takes it.
+    pub fn on_append_begun(&mut self, now_ms: i64) {
+        if self.size == 0 {
+            self.filling_since_ms = now_ms;
+        }
+    }
+
     /// Updates the state after `batch` was written at the end.
     pub fn on_appended(&mut self, batch: &BatchHeader, index_interval_bytes: u32) {
         let (first, end) = (batch.base_offset(), batch.next_offset());
         let (position, size) = (self.size, batch.size_bytes());
         let entry = OffsetEntry { last: self.relative(batch.last_offset()), position };
-        self.first_timestamp_ms.get_or_insert(batch.max_timestamp_ms());
+        if position == 0 {
+            self.first_timestamp_ms = batch.max_timestamp_ms();
+        }
         self.index.on_batch(entry, size, batch.max_timestamp_ms(), index_interval_bytes);
         if self.recent.len() == RECENT_MAX {
             self.recent.pop_front();

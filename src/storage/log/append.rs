@@ -205,6 +205,7 @@ impl<E: Env> Log<E> {
             let fits = i32::try_from(batch.last_offset().0 - end.0).is_ok();
             self.roll(if fits { end } else { batch.base_offset() }, now_ms)?;
         }
+        self.segments.on_append_begun(now_ms);
         Ok(())
     }
 

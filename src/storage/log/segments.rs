@@ -298,6 +298,10 @@ impl<E: Env> Segments<E> {
         self.active.should_roll(batch, pending_bytes, now_ms, config, must_stay)
     }
 
+    pub fn on_append_begun(&mut self, now_ms: i64) {
+        self.active.on_append_begun(now_ms);
+    }
+
     /// Writes batches at the end, into the page cache.
     pub fn write(&mut self, parts: &[IoSlice<'_>]) -> io::Result<()> {
         self.active.write(self.env.disk(), &self.dir, parts)

@@ -87,7 +87,13 @@ impl Partition {
     /// too, but a quiet topic may never get one. A partition stays packed until its time has come.
     pub(crate) fn roll_if_compaction_due(self: &Arc<Self>) -> io::Result<()> {
         let now_ms = self.env.clock().wall_ms();
-        let is_due = |due_ms: Option<i64>| due_ms.is_some_and(|due_ms| due_ms < now_ms);
+
+        // A segment that seems to begin more than the lag from now has the time of a wrong clock.
+        let lag_ms = self.peek_config().max_compaction_lag_ms;
+        let latest_ms = now_ms.saturating_add(lag_ms.saturating_mul(2));
+        let is_due = |due_ms: Option<i64>| {
+            due_ms.is_some_and(|due_ms| due_ms < now_ms || due_ms > latest_ms)
+        };
         let due_ms = match self.gauges_if_packed() {
             Some(gauges) => gauges.roll_due_ms,
             None => self.lock_if_unpacked().and_then(|state| state.roll_due_ms()),

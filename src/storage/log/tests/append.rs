@@ -297,3 +297,25 @@ fn a_trim_of_all_records_ends_only_a_segment_that_is_worth_freeing() {
         assert_eq!(append_and_trim(100).await, 2);
     });
 }
+
+#[test]
+fn neither_a_timestamp_nor_a_clock_that_was_ahead_keeps_a_segment_open() {
+    run(async {
+        let config = LogConfig { segment_ms: 1000, ..small() };
+        let (mut log, _) = open(&memory(), &config, unclean(Offset(0))).await.unwrap();
+        let mut segments_after = async |timestamp_ms, now_ms| {
+            let batch = batch(1, 10, timestamp_ms);
+            log.append_as_leader(&batch, LeaderEpoch(0), AppendOrigin::Client, now_ms).unwrap();
+            sync(&mut log).await;
+            log.segment_count()
+        };
+
+        let future_ms = 1 << 40;
+        assert_eq!(segments_after(future_ms, 5000).await, 1);
+        assert_eq!(segments_after(6000, 6000).await, 1, "the time counts from the first batch");
+        assert_eq!(segments_after(6001, 6001).await, 2);
+        assert_eq!(segments_after(future_ms, future_ms).await, 3);
+        assert_eq!(segments_after(6002, 6002).await, 4);
+        assert_eq!(segments_after(6003, 6003).await, 4);
+    });
+}
