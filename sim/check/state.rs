@@ -173,6 +173,7 @@ impl StateChecker {
             running_since: runs_since,
             disk_healthy_since: disk_usual_since,
             long_reads_until: disk.long_reads_until(),
+            has_wall_jumped: world.clock(node).has_wall_jumped(),
         };
         let checked = state
             .check_policy(node, event)
@@ -497,6 +498,7 @@ impl State {
                     true => sequences.apply(&appended),
                     false => sequences.on_appended(log, &appended)?,
                 }
+                sequences.note_time(&appended, now.at);
                 let (batches, durable_end) = (&replica.batches, replica.durable_end);
                 segments.on_appended(log, &appended, batches, durable_end, now)?;
                 self.check_leader_is_complete(log, *base)?;
@@ -511,6 +513,7 @@ impl State {
             }
             Event::OutOfOrderSequence { sent, .. } => sequences.on_refused(log, sent)?,
             Event::ProducersChecked { producers, .. } => {
+                sequences.on_check(producers, now.at);
                 sequences.on_producers(log, producers, &replica.batches)?;
                 check_indexes(disk, log, replica)?;
             }
@@ -604,8 +607,10 @@ impl State {
         self.log_state(log).replica.on_start_of_others(first);
         self.committed_log(log).on_high_watermark(first);
 
+        let now = self.now;
         let LogState { replica, sequences, segments } = self.log_state(log);
         segments.on_recovered();
+        sequences.on_start(producers, now.at, now.has_wall_jumped);
         let acked_end = replica.acked_end();
         let change = disk.with_volume(|volume| replica.on_recovered(volume, dir, span, losses))?;
         disk.with_volume(|volume| files::check_epochs(volume, dir))?;

@@ -462,11 +462,9 @@ impl Plan {
         std::iter::once(first).chain(later)
     }
 
-    /// May a broker forget an idempotent producer? It goes by its wall clock.
+    /// May a broker forget an idempotent producer? A start goes by the node's wall clock.
     pub fn producers_expire(&self) -> bool {
         let jumps = self.faults.iter().map(|planned| match planned.fault {
-            // A leader whose clock is behind writes times that are old for the next one.
-            Fault::WallJump { by_ms, .. } if self.nodes.len() > 1 => by_ms.abs(),
             Fault::WallJump { by_ms, .. } => by_ms.max(0),
             Fault::Leap { ms } => ms as i64,
             _ => 0,

@@ -31,6 +31,7 @@ struct State {
     local_base: Duration,
     drift_ppm: i64,
     wall_offset_ms: i64,
+    has_wall_jumped: bool,
     prng: Prng,
 }
 
@@ -38,7 +39,14 @@ impl NodeClock {
     pub fn new(scheduler: Scheduler, drift_ppm: i64, wall_offset_ms: i64, prng: Prng) -> NodeClock {
         let global_base = scheduler.now();
         let local_base = Duration::ZERO;
-        let state = State { global_base, local_base, drift_ppm, wall_offset_ms, prng };
+        let state = State {
+            global_base,
+            local_base,
+            drift_ppm,
+            wall_offset_ms,
+            has_wall_jumped: false,
+            prng,
+        };
         NodeClock { scheduler, state: Arc::new(Mutex::new(state)) }
     }
 
@@ -51,7 +59,13 @@ impl NodeClock {
     }
 
     pub fn jump_wall(&self, by_ms: i64) {
-        self.state.lock().unwrap().wall_offset_ms += by_ms;
+        let mut state = self.state.lock().unwrap();
+        state.wall_offset_ms += by_ms;
+        state.has_wall_jumped = true;
+    }
+
+    pub fn has_wall_jumped(&self) -> bool {
+        self.state.lock().unwrap().has_wall_jumped
     }
 
     pub fn wall_ms(&self) -> i64 {

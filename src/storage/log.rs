@@ -14,6 +14,7 @@ use std::io;
 use std::num::NonZeroU32;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -270,9 +271,11 @@ impl<E: Env> Log<E> {
         &self.producers
     }
 
-    /// Forgets idle producers (`producer.id.expiration.ms`). To be called from time to time.
-    pub fn expire_producers(&mut self, now_ms: i64) {
-        self.producers.remove_expired(now_ms, self.config.producer_id_expiration_ms, |_| true);
+    /// Forgets idle producers (`producer.id.expiration.ms`). To be called from time to time, with
+    /// the time since the previous call, by a clock that does not jump.
+    pub fn expire_producers(&mut self, elapsed: Duration) {
+        self.producers.count_idle_time(elapsed);
+        self.producers.remove_expired(self.config.producer_id_expiration_ms);
     }
 
     /// The last stable offset: `read_committed` consumers read up to here. An open transaction may have begun

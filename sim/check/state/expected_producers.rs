@@ -6,6 +6,7 @@
 //! whose records were deleted.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use ottla::env::probe::{BatchSequence, ProducerBatch, ProducerState, ProducerStates};
 use ottla::protocol::records::batch::sequence_plus;
@@ -27,16 +28,34 @@ pub struct ExpectedProducers {
     rebuilt: Option<Offset>,
     /// Where a forgotten producer wrote again. Later snapshots lack its earlier batches.
     forgotten_ends: BTreeMap<ProducerId, Offset>,
-    /// The latest time at which the broker forgot idle producers. They are not in its snapshots either.
-    expired_at_ms: Option<i64>,
+    expiry: Expiry,
     /// The log was copied from its leader's start, so it may have a marker without its batches.
     has_restarted: bool,
+}
+
+/// When the broker has last forgotten idle producers. They are not in its snapshots either.
+#[derive(Clone, Copy, Default)]
+struct Expiry {
+    /// The time of the run at the latest check or start.
+    at: Option<Duration>,
+    /// The latest wall time of a start, which goes by the age of a snapshot.
+    start_ms: Option<i64>,
+    /// That age may have been wrong.
+    has_wall_jumped: bool,
+}
+
+/// Whether the clock of a node may count `expiration_ms` in `elapsed`. It may run a little fast.
+pub fn may_expire_in(elapsed: Duration, expiration_ms: i64) -> bool {
+    let elapsed_ms = elapsed.as_millis() as i64;
+    elapsed_ms + elapsed_ms / 10 + 2 >= expiration_ms
 }
 
 #[derive(Clone, Debug, PartialEq)]
 struct ExpectedProducer {
     epoch: i16,
     timestamp_ms: i64,
+    /// The time of the run at its last append. `None` if the batch was only found in the log.
+    appended_at: Option<Duration>,
     /// The latest of the epoch, oldest first.
     batches: VecDeque<ProducerBatch>,
     /// The broker does not remember it. A restart may bring it back.
@@ -66,6 +85,7 @@ impl ExpectedProducers {
         let fresh = || ExpectedProducer {
             epoch: sent.epoch,
             timestamp_ms: batch.max_timestamp_ms,
+            appended_at: None,
             batches: VecDeque::new(),
             forgotten: false,
         };
@@ -77,6 +97,7 @@ impl ExpectedProducers {
             *known = fresh();
         }
         known.timestamp_ms = batch.max_timestamp_ms;
+        known.appended_at = None;
         if batch.is_control {
             // The end of a transaction, perhaps in a later epoch.
             return;
@@ -90,6 +111,29 @@ impl ExpectedProducers {
             base: batch.base,
             end: batch.end,
         });
+    }
+
+    /// The batch that was just applied was appended at this time of the run.
+    pub fn note_time(&mut self, batch: &Batch, at: Duration) {
+        let is_applied = !(batch.is_control && batch.records().is_empty());
+        if let Some(sent) = batch.sent.filter(|_| is_applied)
+            && let Some(known) = self.by_id.get_mut(&sent.producer)
+        {
+            known.appended_at = Some(at);
+        }
+    }
+
+    /// To be called before `on_producers`.
+    pub fn on_check(&mut self, told: &ProducerStates, at: Duration) {
+        if told.expired_at_ms.is_some() {
+            self.expiry.at = Some(at);
+        }
+    }
+
+    /// To be called before `on_recovered`, if the log was opened.
+    pub fn on_start(&mut self, told: &ProducerStates, at: Duration, has_wall_jumped: bool) {
+        let start_ms = self.expiry.start_ms.max(told.expired_at_ms);
+        self.expiry = Expiry { at: Some(at), start_ms, has_wall_jumped };
     }
 
     /// A batch was answered with a place in the log, as a retry of what is there.
@@ -184,13 +228,14 @@ impl ExpectedProducers {
             let start = batches.appended().next().map_or(start, |first| first.base.max(start));
             return self.on_recovered(log, told, batches, start);
         }
-        self.expired_at_ms = self.expired_at_ms.max(told.expired_at_ms);
         let by_id: BTreeMap<ProducerId, &ProducerState> =
             told.known.iter().map(|p| (p.id, p)).cold_collect();
         for (id, known) in self.by_id.iter_mut().filter(|(_, known)| !known.forgotten) {
             match by_id.get(id) {
                 Some(told) if known.matches(told) && known.batches == told.batches => {}
-                None if known.is_expired(told.expired_at_ms, told.expiration_ms) => {
+                None if told.expired_at_ms.is_some()
+                    && known.is_expired(self.expiry, told.expiration_ms) =>
+                {
                     known.forgotten = true
                 }
                 told => {
@@ -222,7 +267,6 @@ impl ExpectedProducers {
         start: Offset,
     ) -> Verdict {
         self.rebuilt = None;
-        self.expired_at_ms = self.expired_at_ms.max(told.expired_at_ms);
         let mut whole = ExpectedProducers::default();
         batches.appended().for_each(|batch| whole.apply(batch));
         for (id, known) in &mut self.by_id {
@@ -243,14 +287,20 @@ impl ExpectedProducers {
                 Some(told)
                     if known.matches(told) && known.ends_with(told, forgotten_end, start) =>
                 {
-                    *known = ExpectedProducer::from(told);
+                    *known = ExpectedProducer {
+                        appended_at: known.appended_at,
+                        ..ExpectedProducer::from(told)
+                    };
                 }
                 // Whoever is remembered as of an earlier batch would be refused the next.
                 Some(told) if deleted && told.batches.last() == known.batches.back() => {
-                    *known = ExpectedProducer::from(told);
+                    *known = ExpectedProducer {
+                        appended_at: known.appended_at,
+                        ..ExpectedProducer::from(told)
+                    };
                 }
                 None if known.forgotten
-                    || known.is_expired(self.expired_at_ms, told.expiration_ms)
+                    || known.is_expired(self.expiry, told.expiration_ms)
                     || deleted =>
                 {
                     known.forgotten = true;
@@ -275,7 +325,7 @@ impl ExpectedProducer {
     fn from(told: &ProducerState) -> ExpectedProducer {
         let batches = told.batches.iter().copied().collect();
         let ProducerState { epoch, timestamp_ms, .. } = *told;
-        ExpectedProducer { epoch, timestamp_ms, batches, forgotten: false }
+        ExpectedProducer { epoch, timestamp_ms, appended_at: None, batches, forgotten: false }
     }
 
     /// The offsets of the batch that `sent` repeats.
@@ -332,8 +382,15 @@ impl ExpectedProducer {
         }
     }
 
-    fn is_expired(&self, expired_at_ms: Option<i64>, expiration_ms: i64) -> bool {
-        expired_at_ms.is_some_and(|at| at.saturating_sub(self.timestamp_ms) >= expiration_ms)
+    /// A timestamp alone expires nobody. It only bounds what a start makes of the age of a snapshot,
+    /// where the run does not tell the true age.
+    fn is_expired(&self, expiry: Expiry, expiration_ms: i64) -> bool {
+        let idle = |at: Duration| at.saturating_sub(self.appended_at.unwrap_or_default());
+        let is_idle = expiry.at.is_some_and(|at| may_expire_in(idle(at), expiration_ms));
+
+        let is_age_unknown = expiry.has_wall_jumped || self.appended_at.is_none();
+        let seems_old = |start_ms: i64| start_ms.saturating_sub(self.timestamp_ms) >= expiration_ms;
+        is_idle || (is_age_unknown && expiry.start_ms.is_some_and(seems_old))
     }
 
     /// Of those that are not deleted, the last batches are told: at least all from `forgotten_end` on.
@@ -444,11 +501,14 @@ mod tests {
         }
         let nobody = ProducerStates { known: vec![], ..remembered(0..0) };
         assert_eq!(broke(three().on_producers(LOG, &nobody, none)), Some(ProducerStateMatchesLog));
-        let early = ProducerStates { expired_at_ms: Some(999), ..nobody.clone() };
-        assert_eq!(broke(three().on_producers(LOG, &early, none)), Some(ProducerStateMatchesLog));
+        let checked = ProducerStates { expired_at_ms: Some(1 << 40), ..nobody };
         let mut expired = three();
-        let late = ProducerStates { expired_at_ms: Some(1000), ..nobody };
-        expired.on_producers(LOG, &late, none).unwrap();
+        expired.note_time(&numbered(2, 7, 0, 4), Duration::from_secs(5));
+        expired.on_check(&checked, Duration::from_millis(5900));
+        let early = expired.clone().on_producers(LOG, &checked, none);
+        assert_eq!(broke(early), Some(ProducerStateMatchesLog), "however old its timestamps are");
+        expired.on_check(&checked, Duration::from_secs(6));
+        expired.on_producers(LOG, &checked, none).unwrap();
         expired.on_appended(LOG, &numbered(3, 7, 0, 99)).unwrap();
         assert_eq!(
             broke(expired.on_producers(LOG, &remembered(0..3), none)),
@@ -470,6 +530,7 @@ mod tests {
         let batches: Batches = (0..4).map(|n| numbered(n, 7, 0, 2 * n as i32)).collect();
         let mut sequences = three();
         let nobody = ProducerStates { expired_at_ms: Some(1000), known: vec![], expiration_ms: 1 };
+        sequences.on_check(&nobody, Duration::from_secs(1));
         sequences.on_producers(LOG, &nobody, &batches).unwrap();
         sequences.on_appended(LOG, &numbered(3, 7, 0, 6)).unwrap();
         let mut recovered = |told| sequences.on_recovered(LOG, &told, &batches, Offset(0));
@@ -496,16 +557,17 @@ mod tests {
     fn a_snapshot_lacks_producers_that_had_expired() {
         let known = Vec::new;
         let nobody = |at| ProducerStates { expired_at_ms: at, known: known(), ..remembered(0..0) };
-        let cut = |expired_at_ms| {
+        let cut = |checked_ms| {
             let batches: Batches = (0..2).map(|n| numbered(n, 7, 0, 2 * n as i32)).collect();
             let mut sequences = three();
-            sequences.on_producers(LOG, &nobody(expired_at_ms), &batches)?;
+            sequences.on_check(&nobody(Some(0)), Duration::from_millis(checked_ms));
+            sequences.on_producers(LOG, &nobody(Some(0)), &batches)?;
             sequences.on_truncated(&[numbered(2, 7, 0, 4)], &batches);
             sequences.on_rebuilt(Offset(0));
             sequences.on_producers(LOG, &nobody(None), &batches)
         };
-        cut(Some(1000)).unwrap();
-        assert_eq!(broke(cut(Some(999))), Some(ProducerStateMatchesLog));
+        cut(1000).unwrap();
+        assert_eq!(broke(cut(900)), Some(ProducerStateMatchesLog));
     }
 
     #[test]

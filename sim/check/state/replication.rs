@@ -269,6 +269,7 @@ impl State {
     ) -> Verdict {
         let before = self.log_state(log).replica.end;
         let has_gap = before < base && self.committed_log(log).has_gap(before, base);
+        let now = self.now;
         let LogState { replica, sequences, .. } = self.log_state(log);
         replica.has_followed = true;
         if has_gap {
@@ -276,6 +277,7 @@ impl State {
         }
         let appended = disk.with_volume(|v| replica.on_appended(v, base, end, epoch).cloned())?;
         sequences.apply(&appended);
+        sequences.note_time(&appended, now.at);
         self.committed_log(log).on_written(log, &appended)
     }
 

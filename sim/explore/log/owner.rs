@@ -8,6 +8,7 @@ use std::error::Error;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use ottla::env::Env;
 use ottla::env::disk::Disk;
@@ -333,11 +334,15 @@ impl Owner {
     }
 
     fn expire_producers(&mut self) -> Outcome {
-        let now_ms = self.shared.now_ms();
-        let idle_ms = now_ms - self.log.config().producer_id_expiration_ms;
-        self.log.expire_producers(now_ms);
+        // All producers are idle between these two checks, whatever their timestamps are.
+        let idle_ms = 10 * STEP_MS;
+        self.log.expire_producers(Duration::ZERO);
+        self.log.expire_producers(Duration::from_millis(idle_ms as u64));
+        if idle_ms < self.log.config().producer_id_expiration_ms {
+            return Ok(());
+        }
 
-        let expired = self.shared.lock().list.expire_producers(idle_ms);
+        let expired = self.shared.lock().list.expire_producers(i64::MAX);
         for producer in expired {
             expect_equal("an expired producer", self.log.producers().get(producer), None)?;
             expect_equal("whether it is new", self.log.producers().is_new(producer), false)?;

@@ -10,6 +10,9 @@
 //!
 //! The first entries may stand for producers that expired (decision 0035). They have no batch, and -1 as their
 //! epoch and timestamp. So Kafka, and releases that do not know them, drop them as expired.
+//!
+//! Such an entry also precedes the batches of an idle producer. It has the idle time, in
+//! milliseconds, in place of a coordinator epoch. Those readers drop it, or replace it by the next.
 
 use bytes::Buf;
 
@@ -40,7 +43,10 @@ pub(crate) fn encoded_len(producers: &ProducerStates) -> usize {
 }
 
 fn entry_count(producers: &ProducerStates) -> usize {
-    let known: usize = producers.iter().map(|(_, it)| it.batches().len().max(1)).sum();
+    let entries = |producer: &ProducerState| {
+        producer.batches().len().max(1) + usize::from(producer.idle_ms > 0)
+    };
+    let known: usize = producers.iter().map(|(_, producer)| entries(producer)).sum();
     known + producers.forgotten.highest().len()
 }
 
@@ -54,6 +60,9 @@ pub fn encode(producers: &ProducerStates) -> Vec<u8> {
         write_entry(&mut out, (*id, &forgotten()), None, -1);
     }
     for (id, producer) in producers.iter() {
+        if producer.idle_ms > 0 {
+            write_entry(&mut out, (id, &idle_time(producer.idle_ms)), None, -1);
+        }
         for batch in producer.batches().split_last().map_or(&[][..], |(_, earlier)| earlier) {
             write_entry(&mut out, (id, producer), Some(batch), batch.timestamp_ms);
         }
@@ -66,6 +75,12 @@ pub fn encode(producers: &ProducerStates) -> Vec<u8> {
 
 fn forgotten() -> ProducerState {
     ProducerState::new(-1)
+}
+
+fn idle_time(idle_ms: i32) -> ProducerState {
+    let mut entry = forgotten();
+    entry.coordinator_epoch = idle_ms;
+    entry
 }
 
 fn write_entry(
@@ -104,11 +119,16 @@ pub fn decode(mut bytes: &[u8]) -> Result<ProducerStates, ProducerSnapshotError>
         return Err(ProducerSnapshotError::Count { count, bytes: bytes.len() });
     }
     let mut producers = ProducerStates::default();
+    let mut idle = None;
     for _ in 0..count {
-        let (id, producer) = read_entry(&mut bytes, &producers)?;
-        match producer == forgotten() {
-            true => producers.forgotten.add(id),
-            false => producers.restore(id, producer),
+        let (id, mut producer) = read_entry(&mut bytes, &producers)?;
+        if producer == forgotten() {
+            producers.forgotten.add(id);
+        } else if producer == idle_time(producer.coordinator_epoch) {
+            idle = Some((id, producer.coordinator_epoch.max(0)));
+        } else {
+            producer.idle_ms = idle.filter(|(of, _)| *of == id).map_or(0, |(_, idle_ms)| idle_ms);
+            producers.restore(id, producer);
         }
     }
     Ok(producers)
@@ -201,7 +221,8 @@ mod tests {
     #[test]
     fn a_producer_with_an_open_transaction_does_not_expire() {
         let mut read = decode(&encode(&some())).unwrap();
-        read.remove_expired(5000, 4000, |_| true);
+        read.count_snapshot_age(0, 9000);
+        read.remove_expired(4000);
         let ids: Vec<_> = read.iter().map(|(id, _)| id.0).collect();
         assert_eq!(ids, [2], "0 and 1 expired; 2 has a transaction open");
     }
@@ -209,13 +230,27 @@ mod tests {
     #[test]
     fn a_snapshot_tells_expired_producers_from_new_ones() {
         let mut producers = some();
-        producers.remove_expired(5000, 4000, |_| true);
+        producers.count_snapshot_age(0, 5000);
+        producers.remove_expired(4000);
         // The highest one has come back.
         producers.restore(ProducerId(1), ProducerState::new(3));
         let read = decode(&encode(&producers)).unwrap();
         assert_eq!(read, producers);
         assert!(read.get(ProducerId(0)).is_none());
         assert_eq!([0, 1, 2, 3].map(|id| read.is_new(ProducerId(id))), [false, false, false, true]);
+    }
+
+    #[test]
+    fn idle_times_are_kept_in_entries_that_kafka_drops() {
+        let plain = encode(&some());
+        let mut producers = some();
+        producers.count_snapshot_age(0, 1500);
+        let bytes = encode(&producers);
+        assert_eq!((decode(&bytes).unwrap(), bytes.len()), (producers, plain.len() + 2 * 46));
+
+        let has_timestamp = |entry: &&[u8]| entry[26..34] != (-1i64).to_be_bytes();
+        let kept: Vec<&[u8]> = bytes[10..].chunks(ENTRY_BYTES).filter(has_timestamp).collect();
+        assert_eq!(kept.concat(), plain[10..]);
     }
 
     #[test]

@@ -3,8 +3,13 @@
 //!
 //! Pure. `check` is called before a write, `on_data_batch` and `on_marker` after it has succeeded, so a
 //! failed write changes nothing. Replaying the batches of a log gives the same state.
+//!
+//! A producer expires when it has been idle for long. The timestamps of its records do not tell
+//! that, and a wall clock may jump. So the log adds up the time between its checks for idle
+//! producers, and each batch sets that sum back to zero.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +42,10 @@ pub struct ProducerState {
     /// The coordinator epoch of the last marker; -1 before the first.
     pub(super) coordinator_epoch: i32,
     pub(super) current_txn_first_offset: Option<Offset>,
+    /// The producer has written nothing for at least this long. Never negative.
+    pub(super) idle_ms: i32,
+    /// The log has had this state since its last check, so all the time since then is idle time.
+    was_checked: bool,
 }
 
 /// The fields of an appended batch by which a duplicate is recognized.
@@ -206,7 +215,7 @@ impl ProducerStates {
             offset_delta: batch.offset_count() as i32 - 1,
             timestamp_ms: batch.max_timestamp_ms(),
         });
-        producer.timestamp_ms = batch.max_timestamp_ms();
+        producer.on_written(batch);
         if batch.is_transactional() && producer.current_txn_first_offset.is_none() {
             producer.current_txn_first_offset = Some(batch.base_offset());
             self.ongoing_txns.insert(batch.base_offset(), id);
@@ -227,7 +236,7 @@ impl ProducerStates {
             self.by_id.entry(id).or_insert_with(|| ProducerState::new(batch.producer_epoch()));
         producer.enter_epoch(batch.producer_epoch());
         producer.coordinator_epoch = marker.coordinator_epoch;
-        producer.timestamp_ms = batch.max_timestamp_ms();
+        producer.on_written(batch);
         let first = producer.current_txn_first_offset.take()?;
         self.ongoing_txns.remove(&first);
         let last = batch.last_offset();
@@ -258,15 +267,35 @@ impl ProducerStates {
         }
     }
 
-    /// Removes the producers that `may_expire`, have no open transaction, and wrote nothing for `expiration_ms`.
-    pub fn remove_expired(
-        &mut self,
-        now_ms: i64,
-        expiration_ms: i64,
-        may_expire: impl Fn(ProducerId) -> bool,
-    ) {
-        let is_expired = |id: &ProducerId, it: &mut ProducerState| {
-            it.is_expired(now_ms, expiration_ms) && may_expire(*id)
+    /// Counts the time since the previous call as idle, for the producers that have not written
+    /// since. `elapsed` must not be longer than that time.
+    pub fn count_idle_time(&mut self, elapsed: Duration) {
+        let elapsed_ms = i32::try_from(elapsed.as_millis()).unwrap_or(i32::MAX);
+        for producer in self.by_id.values_mut() {
+            if std::mem::replace(&mut producer.was_checked, true) {
+                producer.idle_ms = producer.idle_ms.saturating_add(elapsed_ms);
+            }
+        }
+    }
+
+    /// Counts the age of the snapshot that had these producers as idle time. Only the wall clock
+    /// knows that age, and the time of a file may be wrong. So the age counts only as far as the
+    /// timestamp of a producer's last batch confirms it.
+    pub(super) fn count_snapshot_age(&mut self, written_ms: i64, now_ms: i64) {
+        let age_ms = now_ms.saturating_sub(written_ms);
+        for producer in self.by_id.values_mut() {
+            let by_file_ms = age_ms.saturating_add(producer.idle_ms.into());
+            let by_batch_ms = now_ms.saturating_sub(producer.timestamp_ms);
+            let idle_ms = by_file_ms.min(by_batch_ms).max(producer.idle_ms.into());
+            producer.idle_ms = i32::try_from(idle_ms).unwrap_or(i32::MAX);
+        }
+    }
+
+    /// Removes the producers that have no open transaction, and have been idle for `expiration_ms`.
+    pub fn remove_expired(&mut self, expiration_ms: i64) {
+        let is_expired = |_: &ProducerId, producer: &mut ProducerState| {
+            producer.current_txn_first_offset.is_none()
+                && i64::from(producer.idle_ms) >= expiration_ms
         };
         self.by_id.extract_if(.., is_expired).for_each(|(id, _)| self.forgotten.add(id));
     }
@@ -290,6 +319,8 @@ impl ProducerState {
             timestamp_ms: -1,
             coordinator_epoch: -1,
             current_txn_first_offset: None,
+            idle_ms: 0,
+            was_checked: false,
         }
     }
 
@@ -321,9 +352,10 @@ impl ProducerState {
         self.coordinator_epoch >= 0 || self.current_txn_first_offset.is_some()
     }
 
-    fn is_expired(&self, now_ms: i64, expiration_ms: i64) -> bool {
-        let idle_ms = now_ms.saturating_sub(self.timestamp_ms);
-        self.current_txn_first_offset.is_none() && idle_ms >= expiration_ms
+    fn on_written(&mut self, batch: &BatchHeader) {
+        self.timestamp_ms = batch.max_timestamp_ms();
+        self.idle_ms = 0;
+        self.was_checked = false;
     }
 
     pub(super) fn remember(&mut self, batch: BatchMetadata) {

@@ -101,10 +101,11 @@ impl Partition {
         self.disk().removal_delay(Duration::from_millis(delay_ms))
     }
 
-    pub fn expire_producers(&self) {
+    /// See `Log::expire_producers`.
+    pub fn expire_producers(&self, elapsed: Duration) {
         let now_ms = self.env.clock().wall_ms();
         let mut state = self.lock();
-        state.log.expire_producers(now_ms);
+        state.log.expire_producers(elapsed);
         self.report_producers(&state, Some(now_ms));
     }
 

@@ -215,10 +215,14 @@ impl Storage {
     }
 
     async fn expire_producers_periodically(self: Arc<Self>, directory: Arc<LogDirectory>) {
+        let clock = self.env.clock();
         loop {
-            self.env.clock().sleep(self.env.duration(Bound::ProducerExpirationInterval)).await;
+            let previous_end = clock.now();
+            clock.sleep(self.env.duration(Bound::ProducerExpirationInterval)).await;
+
+            let elapsed = clock.now().since(previous_end);
             for partition in self.partitions.in_directory(&directory) {
-                partition.expire_producers();
+                partition.expire_producers(elapsed);
                 partition.pack();
             }
         }

@@ -11,6 +11,7 @@ use ottla::types::Offset;
 use ottla::types::cold::ColdCollect;
 
 use crate::check::objects::format::Aborted;
+use crate::check::state::expected_producers::may_expire_in;
 
 const DECOMPRESSED_BYTES_MAX: usize = 16 << 20;
 
@@ -198,7 +199,15 @@ impl LogModel {
     }
 
     /// A replica that begins at `end` knows the last batch of each producer that may retry it.
-    pub fn check_producers(&self, told: &ProducerStates, end: Offset, now_ms: i64) -> Checked {
+    /// Its leader may have counted as idle all the time that the run has `lasted`, or at a start
+    /// the time since the producer's last timestamp.
+    pub fn check_producers(
+        &self,
+        told: &ProducerStates,
+        end: Offset,
+        now_ms: i64,
+        lasted: Duration,
+    ) -> Checked {
         let last: BTreeMap<_, _> = self
             .within(self.deleted_end.max(self.forgotten_end)..end)
             .filter_map(|it| Some((it.producer_id()?, it)))
@@ -211,8 +220,9 @@ impl LogModel {
                 .iter()
                 .find(|it| it.id == id)
                 .map(|it| (it.epoch, it.batches.last().map(|it| it.end)));
-            let has_expired = known.is_none()
-                && now_ms.saturating_sub(batch.max_timestamp_ms()) >= told.expiration_ms;
+            let seems_old = now_ms.saturating_sub(batch.max_timestamp_ms()) >= told.expiration_ms;
+            let has_expired =
+                known.is_none() && (seems_old || may_expire_in(lasted, told.expiration_ms));
             if known != Some((batch.producer_epoch(), Some(batch.next_offset()))) && !has_expired {
                 return Err(format!(
                     "it begins at {end}, and knows {known:?} of {:?}",

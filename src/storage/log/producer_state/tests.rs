@@ -135,13 +135,45 @@ fn sequences_wrap_between_batches_and_inside_one() {
 #[test]
 fn idle_producers_expire_but_not_within_a_transaction() {
     let mut producers = five();
-    producers.remove_expired(1001 + 99, 100, |_| true);
-    assert!(producers.get(ID).is_some());
-    producers.remove_expired(1001 + 100, 100, |_| true);
-    assert!(producers.get(ID).is_none());
+    assert!(is_known_after(&mut producers, 500), "the batches may have come just now");
+    assert!(is_known_after(&mut producers, 99));
+    assert!(!is_known_after(&mut producers, 1));
+
     producers.on_data_batch(&in_transaction(0, 0, 20));
-    producers.remove_expired(1 << 50, 100, |_| true);
-    assert!(producers.get(ID).is_some());
+    assert!((0..3).all(|_| is_known_after(&mut producers, 1 << 50)));
+}
+
+/// Checks for producers that have been idle for 100 ms.
+fn is_known_after(producers: &mut ProducerStates, elapsed_ms: u64) -> bool {
+    producers.count_idle_time(Duration::from_millis(elapsed_ms));
+    producers.remove_expired(100);
+    producers.get(ID).is_some()
+}
+
+#[test]
+fn a_producer_that_keeps_writing_stays_however_old_its_timestamps_are() {
+    let mut producers = ProducerStates::default();
+    for sequence in 0..5 {
+        producers.on_data_batch(&data(0, sequence, 1, sequence.into()));
+        assert!(is_known_after(&mut producers, 99) && is_known_after(&mut producers, 99));
+    }
+}
+
+#[test]
+fn the_age_of_a_snapshot_counts_as_far_as_its_file_and_its_batches_agree() {
+    let idle_ms = |written_ms, now_ms| {
+        let mut producers = ProducerStates::default();
+        producers.on_data_batch(&data(0, 0, 1, 0));
+        [0, 30].into_iter().for_each(|ms| producers.count_idle_time(Duration::from_millis(ms)));
+        producers.count_snapshot_age(written_ms, now_ms);
+        producers.get(ID).unwrap().idle_ms
+    };
+
+    // The batch has the timestamp 1000.
+    assert_eq!(idle_ms(9000, 9005), 35, "the records are older than their append");
+    assert_eq!(idle_ms(0, 1050), 50, "the file has lost its time");
+    assert_eq!(idle_ms(9000, 500), 30, "the clock has gone back");
+    assert_eq!(idle_ms(i64::MIN, i64::MAX), i32::MAX);
 }
 
 #[test]

@@ -421,7 +421,7 @@ impl<'a, E: Env> Opening<'a, E> {
         let range = ReplayRange {
             end,
             rewrite_from: planned.rewrite_from,
-            now_ms: self.now_ms,
+            now_ms: Some(self.now_ms),
             expiration_ms: self.place.config.producer_id_expiration_ms,
         };
         let restored = self.settle_producers(&segments, &planned.usable, &range).await?;

@@ -1,7 +1,6 @@
 //! Restores producers and transactions up to an offset, from the newest valid snapshot and the batches
 //! after it. Only `producers_at` changes a file.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 
@@ -31,7 +30,8 @@ pub struct ReplayRange {
     /// Set after a crash. The transaction index is trusted only below this offset, and rebuilt after
     /// it. The snapshot of each roll that the replay passes is written again.
     pub rewrite_from: Option<Offset>,
-    pub now_ms: i64,
+    /// Set at a start: the age of the snapshot then counts as idle time of its producers.
+    pub now_ms: Option<i64>,
     pub expiration_ms: i64,
 }
 
@@ -53,8 +53,6 @@ pub(super) struct Replay<'a, E: Env> {
     span: &'a ReplayRange,
     /// The offset of the next batch to read.
     from: Offset,
-    /// The producers of the batches after the snapshot.
-    writers: BTreeSet<ProducerId>,
     pub restored: RestoredProducers,
 }
 
@@ -79,8 +77,8 @@ pub(super) async fn read_producers<E: Env>(
     end: Offset,
 ) -> Result<RestoredProducers, ReadError> {
     let usable = &snapshots[..snapshots.partition_point(|offset| *offset <= end)];
-    // With this time no producer expires.
-    let span = ReplayRange { end, rewrite_from: None, now_ms: 0, expiration_ms: i64::MAX };
+    // No producer expires here.
+    let span = ReplayRange { end, rewrite_from: None, now_ms: None, expiration_ms: i64::MAX };
 
     let mut replay = Replay::begin(view, usable, &span).await?;
     while replay.next_roll().await?.is_some() {}
@@ -153,9 +151,15 @@ impl<'a, E: Env> Replay<'a, E> {
             // producers would seem to leave a gap. So this starts without producers, and accepts any sequence.
             restored.producers = ProducerStates::default();
         }
+        if let Some(now_ms) = span.now_ms.filter(|_| !restored.producers.is_empty()) {
+            // Without the time of the file, the producers only stay for longer.
+            let path = segment_path(&view.dir, newest, FileKind::Snapshot);
+            let written_ms = view.env.disk().modified_ms(&path).unwrap_or(now_ms);
+            restored.producers.count_snapshot_age(written_ms, now_ms);
+        }
 
         // Deleted records are replayed, too, if they still exist.
-        Ok(Replay { view, span, from: newest.max(first), writers: BTreeSet::new(), restored })
+        Ok(Replay { view, span, from: newest.max(first), restored })
     }
 
     /// Reads on to the end of a closed segment, and returns the base of the next one. `None` once
@@ -173,9 +177,8 @@ impl<'a, E: Env> Replay<'a, E> {
 
     pub fn finish(self) -> RestoredProducers {
         // Not before the replay: a later marker would bring a producer back without its sequence.
-        let Replay { mut restored, writers, span, .. } = self;
-        let is_idle = |id: ProducerId| !writers.contains(&id);
-        restored.producers.remove_expired(span.now_ms, span.expiration_ms, is_idle);
+        let Replay { mut restored, span, .. } = self;
+        restored.producers.remove_expired(span.expiration_ms);
         restored
     }
 
@@ -208,7 +211,6 @@ impl<'a, E: Env> Replay<'a, E> {
                 {
                     return Err(ReadError::Damaged { base: part.base, at: scanner.at() });
                 }
-                self.writers.insert(producer);
                 if batch.is_control() {
                     self.marker(&mut scanner, &batch).await?;
                 } else {

@@ -319,3 +319,26 @@ fn neither_a_timestamp_nor_a_clock_that_was_ahead_keeps_a_segment_open() {
         assert_eq!(segments_after(6003, 6003).await, 4);
     });
 }
+
+#[test]
+fn a_producer_expires_by_the_time_since_its_append_also_across_restarts() {
+    run(async {
+        let (env, config) = (memory(), LogConfig { producer_id_expiration_ms: 100, ..small() });
+        let start = async |known, now_ms| {
+            let config = Arc::new(config.clone());
+            Log::open(env.clone(), Path::new(DIR), ID, config, known, now_ms).await.unwrap().0
+        };
+        let old = numbered(Some((1, 0)), 1, 10, 0);
+
+        let mut log = start(unclean(Offset(0)), 9000).await;
+        append(&mut log, &old);
+        for elapsed_ms in [500, 40] {
+            log.expire_producers(std::time::Duration::from_millis(elapsed_ms));
+        }
+        let known = close(log).await;
+        env.disk().set_modified_ms(9040);
+
+        assert!(append(&mut start(known, 9099).await, &old).duplicate);
+        assert!(start(known, 9100).await.producers().get(ProducerId(1)).is_none());
+    });
+}
