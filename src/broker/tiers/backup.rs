@@ -95,9 +95,7 @@ impl Backup {
             self.tiering.storage.cuts.as_ref().filter(|_| self.cluster.epoch().0 >= 0)?,
             self.cluster.env.clock(),
         );
-        let age = self.last_complete().map(|it| {
-            Duration::from_millis(clock.wall_ms().saturating_sub(it.time_ms).max(0) as u64)
-        });
+        let age = self.last_complete().map(|point| point.age(clock.wall_ms()));
         Some((
             age,
             age.unwrap_or(clock.now().0) > (self.interval() * STALE_AFTER.0).max(STALE_AFTER.1),

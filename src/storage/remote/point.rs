@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -28,6 +29,15 @@ pub const REACH_MAX: u64 = 360;
 pub struct PointId {
     pub number: u64,
     pub time_ms: i64,
+}
+
+impl PointId {
+    /// A point from the future was taken by a wrong clock, and must not count as new until that
+    /// time comes. So its distance from now counts in both directions.
+    #[doc(hidden)]
+    pub fn age(self, now_ms: i64) -> Duration {
+        Duration::from_millis(now_ms.abs_diff(self.time_ms))
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -269,5 +279,16 @@ impl PartitionPoint {
             packed_from,
             ..PartitionPoint::default()
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_point_of_a_clock_that_was_ahead_does_not_count_as_new() {
+        let point = PointId { number: 1, time_ms: 5000 };
+        assert_eq!([7000, 5000, 1000].map(|now_ms| point.age(now_ms).as_secs()), [2, 0, 4]);
     }
 }
