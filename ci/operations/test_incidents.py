@@ -48,6 +48,29 @@ def test_a_trim_of_all_records_frees_the_open_segment(node):
     assert ottla(node, "consume", "orders", "-e", "-f", "%o %s\n").stdout == "1 new\n"
 
 
+def test_a_disk_without_inodes_takes_records_after_a_trim_and_lets_the_node_stop_cleanly(node):
+    """The disk is a tmpfs that only the node sees."""
+    node.data.mkdir()
+    mount = 'mount -t tmpfs -o size=256m,nr_inodes=1000 tmpfs "$0" && exec "$@"'
+    node.launcher = ("unshare", "--map-root-user", "--mount", "sh", "-c", mount, str(node.data))
+    ottla(node.start(), "topic", "create", "small", "-p", 60)
+    ottla(node, "produce", "small", "-K", ":", stdin="".join(f"{key}:x\n" for key in range(1000)))
+    ottla(node, "produce", "other", stdin="first\n")
+
+    data = Path(f"/proc/{node.process.pid}/root{node.data}")
+    with pytest.raises(OSError, match="No space"):
+        for number in range(1000):
+            (data / f".filler-{number}").touch()
+    ottla(node, "topic", "trim", "small", "--before", "end", "--yes")
+
+    # Retention runs every 5 s on a full disk.
+    time.sleep(12)
+    wait_until(lambda: produce(node, "other", batches.batch([b"second"])) == 0, 20)
+
+    node.stop()
+    assert "not shut down cleanly" not in node.log.read_text()
+
+
 def test_a_trim_of_a_compacted_topic_says_why_it_is_refused(node):
     ottla(node.start(), "topic", "create", "prices", "-c", "cleanup.policy=compact")
     ottla(node, "produce", "prices", "-K", ":", stdin="a:1\n")

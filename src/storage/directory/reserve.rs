@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
+use crate::directory::offset_checkpoint::OffsetCheckpoint;
 use crate::env::Env;
 use crate::env::disk::{Disk, File, Open, Space, lock_of_writers};
 use crate::env::erased::DynEnv;
@@ -70,7 +71,7 @@ impl DiskReserve {
         DiskReserve { is_intact: AtomicBool::new(is_intact), ..reserve }
     }
 
-    /// Whether all files are there. Ordinary writes are allowed only then.
+    /// Whether the reserve was refilled since its last use. Ordinary writes are allowed only then.
     pub fn is_intact(&self) -> bool {
         self.is_intact.load(Ordering::Acquire)
     }
@@ -82,6 +83,20 @@ impl DiskReserve {
             space.usable_bytes >= USABLE_BYTES_MIN && space.usable_files >= USABLE_FILES_MIN
         };
         self.is_intact() && space.map_or(true, is_free)
+    }
+
+    /// How many files can be created without the reserve. A disk that does not tell has no limit.
+    pub(crate) fn usable_files(&self) -> usize {
+        let space = self.env.disk().space(&self.directory);
+        space.map_or(usize::MAX, |space| space.usable_files.try_into().unwrap_or(usize::MAX))
+    }
+
+    /// Whether the disk has no inodes to spare, but bytes for the reserve and for records.
+    pub(crate) fn lacks_only_inodes(&self) -> bool {
+        self.env.disk().space(&self.directory).is_ok_and(|space| {
+            let wanted_bytes = file_bytes(&space) * FILES as u64 + USABLE_BYTES_MIN;
+            space.usable_files < USABLE_FILES_MIN && space.usable_bytes >= wanted_bytes
+        })
     }
 
     /// To be called after a write has failed with `error`. If the disk is full, this removes a file of the
@@ -107,7 +122,8 @@ impl DiskReserve {
         false
     }
 
-    /// Creates the missing files. After an error some are still missing.
+    /// Creates the missing files, as far as ordinary writes need them. After an error too many are
+    /// still missing.
     pub fn refill(&self) -> io::Result<()> {
         let mut remaining = self.files_remaining();
         let disk = self.env.disk();
@@ -124,6 +140,13 @@ impl DiskReserve {
             if let Err(error) = filled {
                 let _ = disk.remove(&path);
                 *remaining = FILES;
+
+                // Each checkpoint file that is written for the first time keeps an inode of the
+                // reserve. Records need none, so they must not wait for those.
+                let is_nearly_whole = FILES - number <= OffsetCheckpoint::ALL.len();
+                if is_disk_full(&error) && is_nearly_whole && self.lacks_only_inodes() {
+                    break;
+                }
                 if is_disk_full(&error) {
                     self.is_intact.store(false, Ordering::Release);
                 }

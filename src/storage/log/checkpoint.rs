@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::env::disk::{Disk, File};
 use crate::env::{Env, FileOf};
+use crate::log::Log;
 use crate::log::atomic_write::write_unsynced;
 use crate::log::checksums::{CHECKSUMS_FILE, LogChecksums};
 use crate::log::epochs::LeaderEpochs;
@@ -48,6 +49,8 @@ pub struct PendingCheckpoint<F> {
     epochs_changed: bool,
     /// `partition.checksums` exists, and so must be kept up to date.
     has_checksums: bool,
+    /// The disk has no inode for that file. A start does without it, as after Kafka.
+    leaves_out_checksums: bool,
     /// The file ends with an epoch without records. That becomes wrong if older records are copied there.
     has_empty_epoch: bool,
     /// Producer snapshots on the disk, by their offsets; ascending.
@@ -99,6 +102,7 @@ impl<F: Clone> PendingCheckpoint<F> {
             has_new_indexes: false,
             epochs_changed: false,
             has_checksums: false,
+            leaves_out_checksums: false,
             has_empty_epoch: false,
             snapshots,
             bytes_since_snapshot: replayed_bytes,
@@ -259,8 +263,10 @@ impl<F: Clone> PendingCheckpoint<F> {
         assert!(!others, "one checkpoint at a time, so that it covers what came before");
         self.txn_index_of = NO_SEGMENT;
 
-        let is_needed =
-            |checksums: &LogChecksums| self.has_checksums || *checksums != LogChecksums::default();
+        let is_needed = |checksums: &LogChecksums| {
+            self.has_checksums
+                || (!self.leaves_out_checksums && *checksums != LogChecksums::default())
+        };
         let checksums = self.epochs_changed.then(checksums).filter(is_needed);
         self.has_checksums |= checksums.is_some();
         Changes {
@@ -299,6 +305,19 @@ impl<F: Clone> PendingCheckpoint<F> {
 
     fn check(&self) {
         assert!(self.snapshots.is_sorted(), "the newest snapshot is the last one");
+    }
+}
+
+impl<E: Env> Log<E> {
+    /// To be called before `begin_close` on a disk without inodes. The files of the epochs and of
+    /// the checksums are then replaced if they exist, and not created. A start reads the epochs
+    /// from the batches if their file is missing.
+    pub(crate) fn leave_out_new_files(&mut self) -> io::Result<()> {
+        let has_epochs = self.env().disk().exists(&self.dir().join(LEADER_EPOCH_FILE))?;
+        let pending = &mut self.pending_checkpoint;
+        pending.leaves_out_checksums = true;
+        pending.epochs_changed &= has_epochs || pending.has_checksums;
+        Ok(())
     }
 }
 

@@ -191,14 +191,18 @@ impl Partition {
         }
     }
 
-    /// Completes the files of the log at a shutdown, after its last flush.
-    pub fn begin_close(&self) -> io::Result<Option<LogCheckpoint<DynEnv>>> {
+    /// Completes the files of the log at a shutdown, after its last flush. Unless the disk
+    /// `has_inodes` for the files of all its logs, none is created that a start can do without.
+    pub fn begin_close(&self, has_inodes: bool) -> io::Result<Option<LogCheckpoint<DynEnv>>> {
         let mut state = self.lock();
         let stopping = matches!(state.unavailable, Some(Unavailable::Stopping));
         if !stopping || state.log.in_place_end() < state.log.end() {
             return Err(io::Error::other("its last records are not durable"));
         }
-        state.log.begin_close(!self.flusher.reserve().has_free_space())
+        if !has_inodes {
+            state.log.leave_out_new_files()?;
+        }
+        state.log.begin_close(!has_inodes || !self.flusher.reserve().has_free_space())
     }
 }
 
@@ -342,6 +346,15 @@ impl Partition {
                 false => state.log.begin_delete_old_segments(high_watermark, now_ms),
             };
             match begun {
+                // A new segment and its snapshot take at least as many inodes as the old one frees.
+                // The reserve would never be whole again, and all writes would wait for it.
+                Err(error)
+                    if is_disk_full(&error)
+                        && !state.log.is_failed()
+                        && self.flusher.reserve().lacks_only_inodes() =>
+                {
+                    break None;
+                }
                 // The reserve does not help a log with unwritten indexes: it cannot roll.
                 Err(error)
                     if !state.log.has_unwritten_indexes()

@@ -33,6 +33,9 @@ use crate::types::bound::Bound;
 /// So many logs share the commits of a gentle checkpoint. Each keeps a few descriptors meanwhile.
 const GENTLE_LOGS_MAX: usize = 128;
 
+/// So many logs are closed together on a disk without inodes.
+const LOGS_ON_RESERVE_MAX: usize = 4;
+
 /// The result of writing a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CheckpointOutcome {
@@ -73,7 +76,9 @@ impl Storage {
         directory: &LogDirectory,
         logs: &[Arc<Partition>],
     ) -> CheckpointOutcome {
-        let begin = |partition: &Arc<Partition>| partition.begin_close();
+        // A log may lack two indexes, a snapshot, and the files of its epochs and its checksums.
+        let has_inodes = directory.flusher.reserve().usable_files() / 5 >= logs.len();
+        let begin = |partition: &Arc<Partition>| partition.begin_close(has_inodes);
         self.checkpoint_logs(directory, logs, begin, Some(ReserveUse::Shutdown)).await
     }
 
@@ -142,6 +147,15 @@ impl Storage {
         };
         // A checkpoint has several unsynced files for each log.
         let together_max = together_max.min(directory.unsynced_logs_max.div_ceil(2));
+
+        // Each log needs two inodes while it replaces its files. The reserve has those for a few.
+        let together_max = match room {
+            Some(_) => {
+                let usable_files = directory.flusher.reserve().usable_files();
+                together_max.min(LOGS_ON_RESERVE_MAX + usable_files / 2)
+            }
+            None => together_max,
+        };
 
         for some in logs.chunks(together_max) {
             if gives_way() {

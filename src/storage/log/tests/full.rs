@@ -357,3 +357,25 @@ fn an_abort_that_a_full_disk_cannot_take_back_at_once_neither_fails_the_log_nor_
         assert!(env.disk().contents(&index).unwrap().is_empty());
     });
 }
+
+#[test]
+fn a_log_is_closed_without_a_new_file_and_keeps_its_epochs() {
+    run(async {
+        let env = memory();
+        let (mut log, _) = open(&env, &small(), unclean(Offset(0))).await.unwrap();
+        for epoch in [2, 5] {
+            append_at(&mut log, &batch(1, 10, 0), epoch);
+        }
+        sync(&mut log).await;
+        let before = env.disk().paths();
+
+        log.leave_out_new_files().unwrap();
+        let begun = log.begin_close(true);
+        try_to(&mut log, begun).await.unwrap();
+        assert_eq!(env.disk().paths(), before);
+
+        let known = CheckpointState { clean_shutdown: true, ..unclean(log.recovery_point()) };
+        let (again, _) = open(&env, &small(), known).await.unwrap();
+        assert_eq!((again.end(), again.epochs()), (Offset(2), log.epochs()));
+    });
+}

@@ -129,7 +129,7 @@ async fn retention_leaves_a_log_alone_that_is_truncated_or_stops() {
 #[tokio::test]
 async fn a_log_that_still_takes_records_is_not_closed() {
     let dir = tempfile::tempdir().unwrap();
-    assert!(follower(&dir).await.begin_close().is_err());
+    assert!(follower(&dir).await.begin_close(true).is_err());
 }
 
 #[tokio::test]
