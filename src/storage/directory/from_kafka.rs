@@ -3,8 +3,8 @@
 //!
 //! The lock and the first checkpoint of a start remove the signs of Kafka from a directory. So each
 //! log of a crashed Kafka first gets a mark among the recovery points, which stays until a
-//! checkpoint covers all of Kafka's records. Kafka and earlier releases take a mark for the entry of
-//! an unknown topic, and drop it.
+//! checkpoint covers all of Kafka's records. Kafka and earlier releases take a mark for the entry
+//! of an unknown topic, and drop it.
 
 use std::io;
 use std::path::{Path, PathBuf};

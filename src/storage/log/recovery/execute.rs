@@ -144,7 +144,7 @@ impl<E: Env> Executor<'_, E> {
 
         // A power loss could keep the cut and undo the removals. Where compaction may leave gaps, the
         // next start would then go on with those segments, and skip the records that were torn.
-        if self.known.has_gaps && !cut.segments.is_empty() {
+        if self.known.may_have_gaps() && !cut.segments.is_empty() {
             env.disk().sync_dir(dir).await?;
         }
 

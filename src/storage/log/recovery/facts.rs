@@ -150,6 +150,12 @@ impl Known {
         if self.topic_id == TopicId::METADATA { LogKind::Metadata } else { LogKind::Partition }
     }
 
+    /// Whether offsets may be missing although none is lost. Kafka's followers copy the gaps of a
+    /// formerly compacted topic without a checkpoint.
+    pub fn may_have_gaps(&self) -> bool {
+        self.has_gaps || self.writer == Writer::Kafka
+    }
+
     /// Whether a log that ends at `end` lacks a record below `needed_end` that nobody has deleted.
     pub fn lacks_records(&self, end: Offset, needed_end: Offset) -> bool {
         end.max(self.log_start) < needed_end

@@ -132,7 +132,8 @@ pub async fn behind<E: Env>(
     let last = scan.last();
     let bases = [&[last.base], &scan.unreached[..]].concat();
 
-    let search = has_intact_batch_from(&place.env, place.dir, known.has_gaps, &bases, last.size);
+    let has_gaps = known.may_have_gaps();
+    let search = has_intact_batch_from(&place.env, place.dir, has_gaps, &bases, last.size);
     Ok(if search.await? { Behind::IntactBatch } else { Behind::NoIntactBatch })
 }
 

@@ -19,18 +19,21 @@ pub fn out_of_place(batch: &BatchHeader, base: Offset, end: Offset) -> Option<Fl
 
 /// A power loss may keep a later page of a file and not an earlier one, where a truncated batch
 /// then shows again. So above the recovery point a gap means that batches were lost. Below it, the
-/// gap is older than the crash, and a read reports it. Kafka's followers copy the gaps of a formerly
-/// compacted topic without a checkpoint.
+/// gap is older than the crash, and a read reports it.
 pub fn lost_batches(known: &Known, batch: &BatchHeader, expected: Offset) -> Option<Flaw> {
     let first = batch.base_offset();
-    let may_have_gaps = known.has_gaps || known.writer == Writer::Kafka;
-    let is_lost = first > expected && first >= known.recovery_point && !may_have_gaps;
+    let is_lost = first > expected && first >= known.recovery_point && !known.may_have_gaps();
     is_lost.then(|| unexpected_offset(batch, expected))
 }
 
 /// A follower truncates, appends a batch of the new leader, and loses power before the truncation
-/// is durable. The removed batches then follow the new one, with their older epoch.
+/// is durable. The removed batches then follow the new one, with their older epoch. Kafka does not
+/// compare the epochs of its batches, and goes on writing behind such a batch.
 pub fn older_leader(known: &Known, batch: &BatchHeader, epochs: &LeaderEpochs) -> Option<Flaw> {
+    if known.writer == Writer::Kafka {
+        return None;
+    }
+
     let LeaderEpoch(epoch) = batch.leader_epoch();
     let LeaderEpoch(latest) = epochs.latest()?;
 
@@ -51,7 +54,7 @@ pub fn may_have_flipped_offset(known: &Known, batch: &BatchHeader, expected: Off
     // Where gaps are normal, only the known end of the log contradicts one.
     let fits_known_end = known.stop == LastStop::Clean
         && expected.plus(batch.offset_count().into()) == known.recovery_point;
-    is_doubtful && (!known.has_gaps || fits_known_end)
+    is_doubtful && (!known.may_have_gaps() || fits_known_end)
 }
 
 /// Whether a wrong checksum of the batch is damage, and no torn write. The batch then stays in the
