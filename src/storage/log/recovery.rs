@@ -84,6 +84,13 @@ pub struct KnownState {
     pub is_from_kafka: bool,
 }
 
+impl KnownState {
+    /// Whether the checkpoints name synced records behind `end`.
+    pub(crate) fn has_synced_beyond(&self, end: Offset) -> bool {
+        end < self.synced_end && self.synced_end != UNKNOWN_END
+    }
+}
+
 #[doc(hidden)]
 pub struct RecoveredLog<E: Env> {
     pub log: Log<E>,

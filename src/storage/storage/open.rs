@@ -29,7 +29,6 @@ use crate::env::erased::DynEnv;
 use crate::env::{Branches, Env, probe};
 use crate::log::Log;
 use crate::log::recovery::{CheckpointState, KnownState, OpenError, RecoveredLog};
-use crate::log::verify::UNKNOWN_END;
 use crate::log::write_error::{WriteError, is_out_of_resources};
 use crate::metadata::image::MetadataImage;
 use crate::metadata::topic::{self, Topic};
@@ -381,7 +380,7 @@ impl Storage {
         let config = Arc::new(log_config(config, expiration_ms, self.env.random_u64()));
         let first_offset = Offset(self.env.first_value(Counter::Offset(&topic.name)));
         let mut retried = false;
-        let (RecoveredLog { log, corrupt_segments, .. }, now_ms) = loop {
+        let (RecoveredLog { log, corrupt_segments, .. }, state, now_ms) = loop {
             let (env, now_ms) = (self.env.clone(), self.env.clock().wall_ms());
             known.log_start = known.log_start.max(first_offset);
             let state = KnownState {
@@ -412,15 +411,11 @@ impl Storage {
                     let follows = epoch.map_or(Ok(()), |epoch| log.epochs().check_follows(epoch));
                     follows
                         .map_err(|older| OpenError::StaleMetadata { dir: path.clone(), older })?;
-                    break (recovered, now_ms);
+                    break (recovered, state, now_ms);
                 }
             }
         };
-        if log.end() < synced_end && synced_end != UNKNOWN_END {
-            error!(log = %name, dir = %path.display(), end = %log.end(), %synced_end,
-                "committed records at the end of a log are missing or corrupt: check the disk. \
-                They are lost unless another replica has them");
-        }
+        report_missing_end(name, &path, log.end(), state);
         self.report_opened((topic.id, name.partition), &log, path, Some(now_ms));
         Ok(OpenedLog { log, high_watermark: checkpointed.high_watermark, corrupt_segments })
     }
@@ -477,5 +472,22 @@ impl Storage {
             warn!(topic = %log.topic.name, index = log.index, partitions = damaged.len() + waiting.len(), waits_for,
                 error = log.last_error.as_deref(), seconds = time.as_secs(), "partitions are not served");
         }
+    }
+}
+
+fn report_missing_end(name: &TopicPartition, path: &Path, end: Offset, state: KnownState) {
+    if !state.has_synced_beyond(end) {
+        return;
+    }
+
+    let KnownState { synced_end, is_from_kafka, .. } = state;
+    if is_from_kafka {
+        warn!(log = %name, dir = %path.display(), %end, %synced_end,
+            "a log ends before Kafka's recovery point. Unless Kafka was killed while it truncated \
+            this replica, records are missing: check the disk");
+    } else {
+        error!(log = %name, dir = %path.display(), %end, %synced_end,
+            "committed records at the end of a log are missing or corrupt: check the disk. \
+            They are lost unless another replica has them");
     }
 }

@@ -129,6 +129,7 @@ impl<'a, E: Env> Opening<'a, E> {
         }
 
         let mut files = self.settle_names(names).await?;
+        self.known = plan::end::with_segments(&self.known, &files);
         if files.segments.is_empty() {
             return self.create().await;
         }

@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use super::sync;
 use crate::log::recovery::cut::{Cut, Evidence, Reason};
 use crate::log::recovery::facts::{
-    Damage, Known, LastStop, LoadedSegment, LogKind, SegmentFiles, Syncer, Writer,
+    Damage, Known, LastStop, LoadedSegment, LogFiles, LogKind, SegmentFiles, Syncer, Writer,
 };
 use crate::log::recovery::step::{FileName, Role, Step};
 use crate::log::segment::FileKind;
@@ -64,6 +64,21 @@ impl Scan {
     pub fn last(&self) -> &LoadedSegment {
         self.segments.last().expect("the segment of the recovery point is scanned")
     }
+}
+
+/// What is known once the names of the segments are. Only a crash of Kafka changes anything.
+///
+/// Kafka truncates a log, its indexes first, and only then lowers its recovery point. Its own start
+/// therefore reads the whole segment of that point, and lets the log end earlier. `synced_end`
+/// stays, and protects intact batches behind a flaw.
+pub fn with_segments(known: &Known, files: &LogFiles) -> Known {
+    if (known.writer, known.stop) != (Writer::Kafka, LastStop::Crash) {
+        return *known;
+    }
+
+    let at_point = files.segments.range(..=known.recovery_point).next_back();
+    let recovery_point = at_point.map_or(Offset(0), |(base, _)| *base);
+    Known { recovery_point, durable_end: recovery_point, ..*known }
 }
 
 pub fn first_look(known: &Known, newest_base: Offset) -> FirstLook {
