@@ -6,7 +6,7 @@ use crate::log::checkpoint::LEADER_EPOCH_FILE;
 use crate::log::checksums::CHECKSUMS_FILE;
 use crate::log::deleted_files::DELETED_LOG_FILE;
 use crate::log::recovery::cut::{Cut, Evidence, Reason};
-use crate::log::recovery::facts::{Damage, Known, LogFiles, LogKind, SegmentFiles};
+use crate::log::recovery::facts::{Damage, Known, LogFiles, LogKind, SegmentFiles, Writer};
 use crate::log::recovery::step::{FileName, Stage, Step};
 use crate::log::segment::FileKind;
 use crate::types::Offset;
@@ -152,7 +152,10 @@ impl Planner {
     /// empty file in the place of lost records, the loss would pass for retention or compaction.
     fn settle_orphans(&mut self, known: &Known, found: &LogFiles) {
         for (base, files) in orphans(found) {
-            if files.has_indexes() && was_durable(known, found, base) && !self.is_explained(base) {
+            if files.has_indexes()
+                && was_durable(known, found, base)
+                && !self.is_explained(known, base)
+            {
                 self.names.0.insert(FileName::records(base));
                 self.steps.push(Step::MarkMissing { base, time_index: None });
             } else {
@@ -166,11 +169,12 @@ impl Planner {
     }
 
     /// Whether a deletion or a replacement has taken the records of the segment at `base`.
-    fn is_explained(&self, base: Offset) -> bool {
+    fn is_explained(&self, known: &Known, base: Offset) -> bool {
         // A finished compaction also leaves deleted records beside live indexes, but with a deleted
-        // index. Retention removes that one before it renames the records.
+        // index. Retention removes that one before it renames the records, and Kafka's does not.
         let is_expired = self.names.has(Stage::Deleted, base, FileKind::Log)
-            && !self.names.has(Stage::Deleted, base, FileKind::Index);
+            && (known.writer == Writer::Kafka
+                || !self.names.has(Stage::Deleted, base, FileKind::Index));
 
         is_expired || self.names.has_stage(Stage::Swap)
     }

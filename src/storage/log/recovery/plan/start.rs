@@ -2,7 +2,9 @@
 
 use crate::log::epochs::LeaderEpochs;
 use crate::log::recovery::cut::{Cut, Evidence, Reason};
-use crate::log::recovery::facts::{Damage, Known, LastStop, LoadedSegment, LogFiles, LogKind};
+use crate::log::recovery::facts::{
+    Damage, Known, LastStop, LoadedSegment, LogFiles, LogKind, Writer,
+};
 use crate::log::recovery::step::{FileName, Step};
 use crate::log::segment::FileKind;
 use crate::types::Offset;
@@ -52,12 +54,13 @@ fn anew(known: &Known, files: &LogFiles, reason: Reason, evidence: Option<Eviden
 
 /// The first offset of a log whose oldest segment begins at `first_base`.
 pub fn start(known: &Known, first_base: Offset, epochs: &LeaderEpochs) -> Offset {
-    let first_epoch = match known.stop {
+    let first_epoch = match (known.writer, known.stop) {
         // A clean stop writes the first epoch with the start of the log. If the oldest segment
         // begins later, somebody has removed records.
-        LastStop::Clean => epochs.entries().first(),
-        // Retention may have deleted segments since the file of the epochs was written.
-        LastStop::Crash => None,
+        (Writer::Ottla, LastStop::Clean) => epochs.entries().first(),
+        // Retention may have deleted segments since the file of the epochs was written. Kafka
+        // does not make up for that at its next start.
+        (Writer::Ottla, LastStop::Crash) | (Writer::Kafka, _) => None,
     };
 
     let begins = first_epoch.map_or(first_base, |first| first.start.min(first_base));
