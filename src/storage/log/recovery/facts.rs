@@ -138,7 +138,8 @@ impl Known {
             durable_end,
             synced_end: state.synced_end,
             log_start,
-            is_start_uncommitted,
+            // Kafka never starts a log above its high watermark, but writes the two at other times.
+            is_start_uncommitted: is_start_uncommitted && !state.is_from_kafka,
             cleaned_end,
             has_gaps: cleaned_end.is_some() || config.cleanup_compact,
             trusts_base_offsets: state.trusts_base_offsets,
