@@ -6,6 +6,7 @@
 //! checkpoint covers all of Kafka's records. Kafka and earlier releases take a mark for the entry
 //! of an unknown topic, and drop it.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -78,7 +79,17 @@ pub(super) fn mark_logs(directory: &LogDirectory, logs: &[FoundLog]) {
         for log in logs.iter().filter(|log| is_partition(log)) {
             directory.mark_kafka_end(&log.name, UNKNOWN_END);
         }
+        deleted_logs(logs).into_iter().for_each(|name| directory.remove_entries(name));
     }
+}
+
+/// The names that only deleted logs have. Kafka renames a log before it removes its checkpoint
+/// entries, so a new log of the same name would seem to have lost records.
+pub(super) fn deleted_logs(logs: &[FoundLog]) -> BTreeSet<&TopicPartition> {
+    let names_in = |state: LogState| {
+        BTreeSet::from_iter(logs.iter().filter(|log| log.state == state).map(|log| &log.name))
+    };
+    &names_in(LogState::Deleted) - &names_in(LogState::Live)
 }
 
 fn is_partition(log: &FoundLog) -> bool {

@@ -89,7 +89,7 @@ pub async fn preview(
 
     let mut grave = Vec::new();
     let mut others = Vec::new();
-    for name in logs_to_open(&files, &checkpoints, node)? {
+    for name in logs_to_open(&files, &checkpoints, is_left_by_kafka, node)? {
         let state = replica_state(&checkpoints, &name, is_left_by_kafka);
         let mut preview = preview_log(&files, &name, state, node).await;
         preview.log = name.to_string();
@@ -115,15 +115,18 @@ pub async fn preview(
 fn logs_to_open(
     files: &DirectoryFiles,
     checkpoints: &Checkpoints,
+    is_left_by_kafka: bool,
     node: &Node<'_>,
 ) -> Result<BTreeSet<TopicPartition>, DirectoryError> {
-    let mut names = BTreeSet::new();
-    let live = files.logs()?.into_iter().filter(|log| log.state == LogState::Live);
-    names.extend(live.map(|log| log.name));
+    let found = files.logs()?;
+    let live = found.iter().filter(|log| log.state == LogState::Live);
+    let mut names = BTreeSet::from_iter(live.map(|log| log.name.clone()));
+    let deleted = if is_left_by_kafka { from_kafka::deleted_logs(&found) } else { BTreeSet::new() };
 
     let recovery_points = checkpoints.get(&OffsetCheckpoint::RecoveryPoint);
     for name in recovery_points.iter().flat_map(|stored| stored.offsets.keys()) {
         let is_missing = !names.contains(&name)
+            && !deleted.contains(&name)
             && matches!((node.replica)(&name), Replica::Assigned { .. })
             && !is_in_any(files, node.directories, &name)?;
         if is_missing {

@@ -72,3 +72,14 @@ fn a_log_of_kafka_has_a_checkpoint_of_ottla_before_it_is_served() {
     let text = String::from_utf8(disk.contents(Path::new(RECOVERY_POINTS)).unwrap()).unwrap();
     assert!(text.starts_with("0\n2\nt 0 5\n#crc32c"), "{text}");
 }
+
+#[test]
+fn the_entries_of_a_log_that_kafka_has_deleted_do_not_count_for_a_new_one() {
+    let (disk, _) = killed_in_compaction("0\n1\nt 0 4\n");
+    let deleted = format!("/a/t-0.{}-delete", "0".repeat(32));
+    disk.rename(Path::new("/a/t-0"), Path::new(&deleted)).unwrap();
+
+    let mut promises = Promises::default();
+    promises.create(node::NEW_ID, &[]);
+    assert_eq!(start_and_read(&disk.copy(), &promises), BTreeMap::new());
+}
