@@ -117,8 +117,10 @@ def test_info_says_what_the_next_start_cuts_and_changes_nothing(node):
     cut = f"cut 40 bytes off {segment.name} at byte {whole[segment]}"
 
     before = contents(node)
-    assert f"unless the replay changes that, {cut}" in storage(node, "info").stdout
-    assert next_start(node)["keyed-0"]["depends_on_journal"]
+    assert "replay the journal" in storage(node, "info").stdout
+    journaled = next_start(node)["keyed-0"]
+    assert (journaled["depends_on_journal"], journaled["has_cut"], journaled["steps"]) == (True, False, [])
+    assert "ottla storage replay" in journaled["unknown"]
     assert contents(node) == before
 
     assert storage(node, "replay").returncode == 0

@@ -115,9 +115,8 @@ pub fn describe(directory: &Path, logs: &[LogPreview]) -> String {
             lines.push("replay the journal, which may restore records".to_owned());
         }
 
-        let condition = if *depends_on_journal { "unless the replay changes that, " } else { "" };
-        lines.extend(steps.iter().map(|step| format!("{condition}{step}")));
-        lines.extend(refusal.iter().map(|why| format!("{condition}not serve the log: {why}")));
+        lines.extend(steps.iter().cloned());
+        lines.extend(refusal.iter().map(|why| format!("not serve the log: {why}")));
         lines.extend(unknown.iter().map(|why| format!("what else is not known, because {why}")));
 
         text += &format!("  {log}\n");

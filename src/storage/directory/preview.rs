@@ -47,7 +47,7 @@ pub struct LogPreview {
     pub steps: Vec<String>,
     /// One of the steps removes records.
     pub has_cut: bool,
-    /// The replay of the journal comes first. It may restore records that `steps` would cut.
+    /// The replay of the journal comes first. Nothing else is known of the log then.
     pub depends_on_journal: bool,
     /// Why the log would not be served after the steps.
     pub refusal: Option<String>,
@@ -91,9 +91,13 @@ pub async fn preview(
     let mut others = Vec::new();
     for name in logs_to_open(&files, &checkpoints, is_left_by_kafka, node)? {
         let state = replica_state(&checkpoints, &name, is_left_by_kafka);
-        let mut preview = preview_log(&files, &name, state, node).await;
-        preview.log = name.to_string();
-        preview.depends_on_journal = journaled.contains(&preview.log);
+        let log = name.to_string();
+        let mut preview = if journaled.contains(&log) {
+            LogPreview::of_journaled_log()
+        } else {
+            preview_log(&files, &name, state, node).await
+        };
+        preview.log = log;
 
         if preview.has_cut || preview.refusal.is_some() {
             grave.push(preview);
@@ -229,7 +233,18 @@ impl From<Preview> for LogPreview {
 }
 
 impl LogPreview {
+    /// After a power loss, the segment of a healthy log lacks what the journal has.
+    fn of_journaled_log() -> LogPreview {
+        let why =
+            "the log can only be checked after the replay, which `ottla storage replay` also does";
+        LogPreview {
+            depends_on_journal: true,
+            unknown: Some(why.to_owned()),
+            ..LogPreview::default()
+        }
+    }
+
     fn has_news(&self) -> bool {
-        self.depends_on_journal || self.unknown.is_some() || !self.steps.is_empty()
+        self.unknown.is_some() || !self.steps.is_empty()
     }
 }
