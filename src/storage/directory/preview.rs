@@ -47,6 +47,9 @@ pub struct LogPreview {
     pub steps: Vec<String>,
     /// One of the steps removes records.
     pub has_cut: bool,
+    /// One of the steps reports records as missing or corrupt.
+    #[serde(skip)]
+    pub has_damage: bool,
     /// The replay of the journal comes first. Nothing else is known of the log then.
     pub depends_on_journal: bool,
     /// Why the log would not be served after the steps.
@@ -63,7 +66,7 @@ pub fn lock_path(directory: &Path) -> PathBuf {
 }
 
 /// For a directory that no process uses. `None` if it was closed cleanly, or has only been
-/// formatted. The logs that would be refused or cut come first.
+/// formatted. The logs that would be refused, cut or found damaged come first.
 pub async fn preview(
     env: &DynEnv,
     path: &Path,
@@ -99,7 +102,7 @@ pub async fn preview(
         };
         preview.log = log;
 
-        if preview.has_cut || preview.refusal.is_some() {
+        if preview.has_cut || preview.has_damage || preview.refusal.is_some() {
             grave.push(preview);
         } else if preview.has_news() {
             others.push(preview);
@@ -219,8 +222,11 @@ fn replica_state(
 }
 
 impl From<Preview> for LogPreview {
-    fn from(Preview { steps, has_cut, ending }: Preview) -> LogPreview {
-        let mut preview = LogPreview { steps, has_cut, ..LogPreview::default() };
+    fn from(Preview { mut steps, has_cut, damage, ending }: Preview) -> LogPreview {
+        let has_damage = !damage.is_empty();
+        steps.extend(damage);
+
+        let mut preview = LogPreview { steps, has_cut, has_damage, ..LogPreview::default() };
         match ending {
             PreviewEnding::Opens => {}
             PreviewEnding::Undecided => {

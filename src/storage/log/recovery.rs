@@ -213,15 +213,28 @@ impl<E: Env> Log<E> {
         let known = Known::new(topic_id, &config, state);
         let place = Place { env, dir, config: &config };
         let mut opening = Opening::new(place, known, 0, Mode::Preview);
+        let opened = opening.open().await;
 
-        let ending = match opening.open().await {
+        let mut damage = Vec::from_iter(opening.corrupt_segments.iter().map(|base| {
+            let file = FileName::records(*base);
+            format!("keep a batch with a wrong checksum in {file}, which needs a repair")
+        }));
+        let end = opened.as_ref().ok().map(Log::end);
+        damage.extend(end.filter(|end| state.has_synced_beyond(*end)).map(|end| {
+            format!(
+                "report that the synced records from offset {end} up to {} are missing",
+                state.synced_end
+            )
+        }));
+
+        let ending = match opened {
             Ok(_) => PreviewEnding::Opens,
             Err(Failure::Undecided) => PreviewEnding::Undecided,
             Err(failure) => PreviewEnding::Fails(explain(dir, &known, failure)),
         };
         let has_cut = opening.described.iter().any(|step| step.is_cut);
         let notable = opening.described.into_iter().filter(|step| step.is_notable);
-        Preview { steps: notable.map(|step| step.text).collect(), has_cut, ending }
+        Preview { steps: notable.map(|step| step.text).collect(), has_cut, damage, ending }
     }
 
     /// Creates an empty log at `start`, in place of what `dir` may have of an earlier one. An interrupted call
@@ -248,6 +261,8 @@ impl<E: Env> Log<E> {
 pub(crate) struct Preview {
     pub steps: Vec<String>,
     pub has_cut: bool,
+    /// A sentence for each loss that the opening would report, although it serves the log.
+    pub damage: Vec<String>,
     pub ending: PreviewEnding,
 }
 

@@ -235,6 +235,26 @@ async fn a_preview_changes_nothing_and_has_the_steps_of_the_opening() {
     }
 }
 
+#[tokio::test]
+async fn a_preview_names_the_damage_that_the_opening_would_report() {
+    let damage_in = async |text: &str| {
+        let script = Script::parse(text);
+        let env = env_with(script.disk());
+        let config = Arc::new(script.config.clone());
+        Log::preview(env, Path::new(DIR), script.topic_id, config, script.state).await.damage
+    };
+
+    assert!(damage_in("synced end 4; segment 0: 0..2 2..4").await.is_empty());
+    assert_eq!(
+        damage_in("synced end 4; segment 0: 0..2").await,
+        ["report that the synced records from offset 2 up to 4 are missing"]
+    );
+    assert_eq!(
+        damage_in("synced end 4; segment 0: 0..2/corrupt 2..4").await,
+        ["keep a batch with a wrong checksum in 00000000000000000000.log, which needs a repair"]
+    );
+}
+
 /// Opens the log while its `failing` call fails. Returns the disk afterwards, and what power losses
 /// before that call and after the opening would leave. `None` if there are fewer calls.
 async fn interrupted(script: &Script, failing: usize) -> Option<Vec<MemoryDisk>> {
