@@ -6,9 +6,10 @@
 use std::ops::Bound;
 use std::time::Duration;
 
-use ottla::admin::health::stop::{MIN_ISR, Stop};
+use ottla::admin::health::stop::Stop;
 use ottla::admin::survey::Survey;
 use ottla::admin::{Admin, Error};
+use ottla::config::replicas::MIN_ISR;
 use ottla::env::Env;
 use ottla::env::clock::Clock;
 use ottla::metadata::image::MetadataImage;

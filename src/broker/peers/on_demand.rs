@@ -121,8 +121,13 @@ impl OnDemandTopics {
     /// The broker decides that, and not the controller, whose `default.replication.factor` may be 1.
     pub(crate) fn own_factor(&self, topic: &str, settings: &Settings) -> i16 {
         let Settings { layers, config, .. } = settings;
-        if let Some(chosen) = layers.chosen_replicas(factor_option(topic)) {
-            return chosen as i16;
+        if layers.startup(factor_option(topic)).is_some() {
+            return match topic {
+                group::TOPIC => config.offsets_topic_replication_factor,
+                transaction::TOPIC => config.transaction_state_log_replication_factor,
+                share::TOPIC => config.share_coordinator_state_topic_replication_factor,
+                _ => layers.schema_registry_replication_factor(),
+            };
         }
 
         let by_default = self.cluster.default_replication_factor();

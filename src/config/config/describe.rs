@@ -142,12 +142,16 @@ fn topic_entry(
     layers: &Layers,
 ) -> ConfigEntry {
     let stored = overrides.get(option.name);
-    let own = stored.map(|text| canonical(option, text));
+    let mut own = stored.map(|text| canonical(option, text));
+    // A derived value shows as a default. Tools that keep a topic's options in step with a file would
+    // remove one that the topic sets.
     if stored.is_some_and(|text| is_derived(option.name, text)) {
-        // Tools that keep a topic's options in step with a file would remove one that the topic sets.
-        let name = option.name.to_owned();
-        let default = Synonym { name, value: own.clone(), source: Source::Default };
-        return entry_of(option, own, vec![default]);
+        let derived = own.take();
+        if inherited(option, layers).ok().flatten() != derived {
+            let name = option.name.to_owned();
+            let default = Synonym { name, value: derived.clone(), source: Source::Default };
+            return entry_of(option, derived, vec![default]);
+        }
     }
 
     let mut synonyms = Vec::new();

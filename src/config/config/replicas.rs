@@ -11,12 +11,10 @@ pub const MIN_ISR: &str = "min.insync.replicas";
 /// away, and each write still has two copies.
 pub const FULL_FACTOR: usize = 3;
 
-/// The `min.insync.replicas` that the controller stores for a topic without one of its own.
-///
-/// The sign and the zero mark the value as derived. Kafka and earlier releases read the number all
-/// the same, and whichever controller stores an operator's value thereby removes the mark.
-pub const DERIVED_ONE: &str = "+01";
-pub const DERIVED_TWO: &str = "+02";
+/// This begins a `min.insync.replicas` that the controller has stored for a topic without one of
+/// its own. Kafka and earlier releases read the number all the same, and whichever controller stores
+/// an operator's value thereby removes the mark.
+const DERIVED_MARK: &str = "+0";
 
 /// Stored beside the `min.insync.replicas` of all brokers, to say where that value comes from. It
 /// repeats a value that the controller has taken from the nodes' files, and is `NOT_OF_FILES` after
@@ -26,7 +24,12 @@ pub const NOT_OF_FILES: &str = "0";
 
 /// Whether the controller has derived this option of a topic.
 pub fn is_derived(name: &str, value: &str) -> bool {
-    name == MIN_ISR && [DERIVED_ONE, DERIVED_TWO].contains(&value)
+    name == MIN_ISR && value.starts_with(DERIVED_MARK)
+}
+
+/// How a derived `min.insync.replicas` is stored.
+pub fn derived(min_isr: usize) -> String {
+    format!("{DERIVED_MARK}{min_isr}")
 }
 
 /// The option that has the replication factor of a topic which the cluster creates for itself.

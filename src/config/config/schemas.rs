@@ -145,6 +145,12 @@ impl Layers {
     }
 
     #[doc(hidden)]
+    pub fn schema_registry_replication_factor(&self) -> i16 {
+        let text = self.effective(&OF_BROKERS[1]).ok().flatten();
+        text.and_then(|text| text.parse().ok()).expect("the start has checked it")
+    }
+
+    #[doc(hidden)]
     pub fn schema_registry_external_url(&self) -> Option<String> {
         self.effective(&OF_BROKERS[2]).ok().flatten()
     }

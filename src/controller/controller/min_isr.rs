@@ -15,8 +15,7 @@ use std::collections::BTreeSet;
 
 use crate::config::alter::Changes;
 use crate::config::replicas::{
-    DERIVED_ONE, DERIVED_TWO, FULL_FACTOR, MIN_ISR, MIN_ISR_OF_FILES, NOT_OF_FILES, is_derived,
-    own_factor_option,
+    FULL_FACTOR, MIN_ISR, MIN_ISR_OF_FILES, NOT_OF_FILES, derived, is_derived, own_factor_option,
 };
 use crate::controller::configs;
 use crate::controller::context::Context;
@@ -33,8 +32,8 @@ mod tests;
 #[derive(Clone, Copy, Debug)]
 pub struct MinIsrRule {
     pub brokers: usize,
-    /// An operator has chosen the value for topics without one of their own.
-    pub is_default_chosen: bool,
+    /// The value that an operator has chosen for topics without one of their own.
+    pub chosen: Option<usize>,
 }
 
 /// Where the stored value of all brokers comes from.
@@ -48,46 +47,55 @@ enum Origin {
 
 impl MinIsrRule {
     pub(super) fn of(context: &Context<'_>) -> MinIsrRule {
-        let stored = MinIsrRule::of_stored(context.image);
-        let is_default_chosen = stored.is_default_chosen || in_files(context).is_some();
-        MinIsrRule { is_default_chosen, ..stored }
+        MinIsrRule::new(context.image, in_own_file(context))
     }
 
-    /// The rule by the stored options alone, without the nodes' files.
-    pub fn of_stored(image: &MetadataImage) -> MinIsrRule {
-        let mut brokers = image.brokers.keys().map(|id| ConfigResource::broker(*id));
-        let is_default_chosen = origin(image) == Origin::Operator
-            || of_all_brokers(image, MIN_ISR).is_some_and(|stored| stored > 1)
-            || brokers.any(|broker| image.config(&broker).contains_key(MIN_ISR));
-        MinIsrRule { brokers: image.brokers.len(), is_default_chosen }
+    /// `in_own_file` is the value that the controller was started with.
+    pub fn new(image: &MetadataImage, in_own_file: Option<usize>) -> MinIsrRule {
+        // Only a cluster without eligible leader replicas can have values of single brokers.
+        let brokers = image.brokers.keys().map(|id| ConfigResource::broker(*id));
+        let of_single_brokers = brokers.filter_map(|broker| stored(image, &broker, MIN_ISR)).max();
+
+        let chosen = of_single_brokers.or_else(|| chosen_for_all(image, in_own_file));
+        MinIsrRule { brokers: image.brokers.len(), chosen }
     }
 
     /// The value for a topic that has just got so many replicas.
     ///
-    /// A derived 1 changes no write. It tells `replication_factor` that one replica was a choice,
-    /// or that two were all that the cluster could give.
-    pub fn derive(self, replicas: usize) -> Option<&'static str> {
-        match replicas {
-            1 => (self.brokers > 1).then_some(DERIVED_ONE),
-            _ if self.is_default_chosen => None,
-            2 => (self.brokers == 2).then_some(DERIVED_ONE),
-            _ => Some(DERIVED_TWO),
-        }
+    /// With fewer than three replicas, the value changes no write. It tells `replication_factor` that
+    /// one replica was a choice, or that two were all that the cluster could give.
+    pub fn derive(self, replicas: usize) -> Option<String> {
+        let is_marked = match replicas {
+            1 => self.brokers > 1,
+            2 => self.brokers == 2,
+            _ => true,
+        };
+        self.for_marked_topic(replicas).filter(|_| is_marked)
+    }
+
+    /// The value that a topic with a derived one must have now.
+    fn for_marked_topic(self, replicas: usize) -> Option<String> {
+        let min_isr = match (replicas, self.chosen) {
+            (1, _) | (2, None) => 1,
+            (2, Some(chosen)) => chosen,
+            (_, None) => 2,
+            // The mark stays, so that the topic needs two again when the files lose their 1.
+            (_, Some(1)) => 1,
+            (_, Some(_)) => return None,
+        };
+        Some(derived(min_isr))
     }
 
     /// The value that the topic `name` stores in place of `stored`, after its replication factor has
     /// changed to `replicas`.
-    pub fn after_resize<'a>(
-        self,
-        name: &str,
-        stored: Option<&'a str>,
-        replicas: usize,
-    ) -> Option<&'a str> {
-        // Earlier releases and their chart have stored a plain 1 for the own topics of a small cluster.
-        let is_outgrown =
-            own_factor_option(name).is_some() && stored == Some("1") && replicas >= FULL_FACTOR;
+    pub fn after_resize(self, name: &str, stored: Option<&str>, replicas: usize) -> Option<String> {
+        // The own topics of a cluster get a plain value at their creation, for the size of that time.
+        let is_for_other_size = own_factor_option(name).is_some()
+            && matches!((stored, replicas), (Some("1"), FULL_FACTOR..) | (Some("2"), 2));
         match stored {
-            Some(value) if !is_derived(MIN_ISR, value) && !is_outgrown => stored,
+            Some(value) if !is_derived(MIN_ISR, value) && !is_for_other_size => {
+                Some(value.to_owned())
+            }
             _ => self.derive(replicas),
         }
     }
@@ -116,11 +124,16 @@ pub(super) fn complete_changes(
     let Some(topic) = image.topic(&resource.name) else { return };
     let Some(stored) = image.topic_config(&topic.name, MIN_ISR) else { return };
     let value = match topic.replication_factor() {
-        _ if is_derived(MIN_ISR, stored) => Some(stored),
+        _ if is_derived(MIN_ISR, stored) => Some(stored.to_owned()),
         replicas @ FULL_FACTOR.. => MinIsrRule::of(context).derive(replicas),
         _ => None,
     };
-    changes.insert(MIN_ISR.to_owned(), value.map(str::to_owned));
+    changes.insert(MIN_ISR.to_owned(), value);
+}
+
+/// Whether `follow_decision` may have records for a decision that has this one.
+pub(super) fn is_affected_by(record: &MetadataRecord) -> bool {
+    reassigned_topic(record).is_some() || may_change_choice(record)
 }
 
 /// The records that must follow the `decided` ones, which have turned `before` into the image of
@@ -130,68 +143,35 @@ pub(super) fn follow_decision(
     before: &MetadataImage,
     decided: &[MetadataRecord],
 ) -> Vec<MetadataRecord> {
-    if decided.iter().any(changes_choice) {
-        return follow_choice(context);
+    if !decided.iter().any(may_change_choice) {
+        let reassigned = decided.iter().filter_map(reassigned_topic).cold_collect();
+        return follow_resizes(context, before, &reassigned);
     }
-    let reassigned = decided.iter().filter_map(reassigned_topic).cold_collect();
-    follow_resizes(context, before, &reassigned)
-}
 
-/// Whether `follow_decision` may have records for a decision that has this one.
-pub(super) fn is_affected_by(record: &MetadataRecord) -> bool {
-    reassigned_topic(record).is_some() || changes_choice(record)
-}
-
-fn reassigned_topic(record: &MetadataRecord) -> Option<TopicId> {
-    let MetadataRecord::PartitionChange(change) = record else { return None };
-    (change.replicas.is_some() || change.adding_replicas.is_some()).then_some(change.topic_id)
-}
-
-fn changes_choice(record: &MetadataRecord) -> bool {
-    match record {
-        MetadataRecord::RegisterBroker(_) | MetadataRecord::UnregisterBroker(_) => true,
-        MetadataRecord::Config(config) => {
-            config.resource_type == ConfigResource::BROKER && &*config.name == MIN_ISR
-        }
-        _ => false,
+    // Most registrations change no choice, and need no look at the topics.
+    if MinIsrRule::new(before, in_own_file(context)).chosen == MinIsrRule::of(context).chosen {
+        return configs::own_changes(context, Vec::from_iter(change_to_files(context)));
     }
+    follow_choice(context)
 }
 
-/// The records that put the value of an operator in force: that of the files replaces an older one
-/// of all brokers, and the topics lose their derived values.
+/// The records that put the present choice of the operator in force: the value of the files replaces
+/// an older one of all brokers, and the derived values of the topics give way.
 pub(super) fn follow_choice(context: &Context<'_>) -> Vec<MetadataRecord> {
     let image = context.image;
+    let rule = MinIsrRule::of(context);
     let mut changes = Vec::from_iter(change_to_files(context));
 
-    if MinIsrRule::of(context).is_default_chosen {
-        for (resource, options) in image.configs.iter() {
-            let is_marked = options.get(MIN_ISR).is_some_and(|value| is_derived(MIN_ISR, value));
-            let topic =
-                image.topic(&resource.name).filter(|_| resource.kind == ConfigResource::TOPIC);
-            // The value of a topic with one replica overrides nothing.
-            if is_marked && topic.is_some_and(|topic| topic.replication_factor() > 1) {
-                changes.push((resource.clone(), Changes::from([(MIN_ISR.to_owned(), None)])));
-            }
+    for (resource, options) in image.configs.iter() {
+        if resource.kind == ConfigResource::TOPIC
+            && let Some(stored) = options.get(MIN_ISR).filter(|value| is_derived(MIN_ISR, value))
+            && let Some(topic) = image.topic(&resource.name)
+        {
+            let value = rule.for_marked_topic(topic.replication_factor());
+            changes.extend(change_of_topic(&topic.name, Some(stored), value));
         }
     }
     configs::own_changes(context, changes)
-}
-
-/// `None` if the stored value of all brokers stays. It also stays when the files lose the option,
-/// because the existing topics rely on it.
-fn change_to_files(context: &Context<'_>) -> Option<(ConfigResource, Changes)> {
-    let stored = of_all_brokers(context.image, MIN_ISR)?;
-    let wanted = in_files(context)?;
-
-    let follows_files = match origin(context.image) {
-        Origin::Files => true,
-        Origin::Operator => false,
-        // A value above that of the files was set at run time, as when a single node has grown.
-        Origin::Unknown => wanted >= stored,
-    };
-    let changes =
-        [MIN_ISR, MIN_ISR_OF_FILES].map(|name| (name.to_owned(), Some(wanted.to_string())));
-    follows_files.then(|| (ConfigResource::all_brokers(), Changes::from(changes)))
 }
 
 fn follow_resizes(
@@ -204,42 +184,98 @@ fn follow_resizes(
     let mut changes = Vec::new();
     for &id in reassigned {
         let Some(topic) = context.image.topic_by_id(id) else { continue };
-        let name = &*topic.name;
         let replicas = topic.replication_factor();
         if before.topic_by_id(id).is_some_and(|old| old.replication_factor() == replicas) {
             continue;
         }
 
-        let stored = context.image.topic_config(name, MIN_ISR);
-        let value = rule.after_resize(name, stored, replicas);
-        if value != stored {
-            let change = Changes::from([(MIN_ISR.to_owned(), value.map(str::to_owned))]);
-            changes.push((ConfigResource::topic(name), change));
-        }
+        let stored = context.image.topic_config(&topic.name, MIN_ISR);
+        let value = rule.after_resize(&topic.name, stored, replicas);
+        changes.extend(change_of_topic(&topic.name, stored, value));
     }
     configs::own_changes(context, changes)
 }
 
-/// The highest value that a registered broker or this controller was started with. So a rolling
+fn reassigned_topic(record: &MetadataRecord) -> Option<TopicId> {
+    let MetadataRecord::PartitionChange(change) = record else { return None };
+    (change.replicas.is_some() || change.adding_replicas.is_some()).then_some(change.topic_id)
+}
+
+fn may_change_choice(record: &MetadataRecord) -> bool {
+    match record {
+        MetadataRecord::RegisterBroker(_) | MetadataRecord::UnregisterBroker(_) => true,
+        // An operator who sets the value that is stored already changes only its origin.
+        MetadataRecord::Config(config) => {
+            config.resource_type == ConfigResource::BROKER
+                && [MIN_ISR, MIN_ISR_OF_FILES].contains(&&*config.name)
+        }
+        _ => false,
+    }
+}
+
+fn change_of_topic(
+    name: &str,
+    stored: Option<&str>,
+    value: Option<String>,
+) -> Option<(ConfigResource, Changes)> {
+    let is_new = value.as_deref() != stored;
+    is_new.then(|| (ConfigResource::topic(name), Changes::from([(MIN_ISR.to_owned(), value)])))
+}
+
+/// `None` unless the files decide the stored value of all brokers.
+fn change_to_files(context: &Context<'_>) -> Option<(ConfigResource, Changes)> {
+    let image = context.image;
+    let all = ConfigResource::all_brokers();
+    let wanted = in_files(image, in_own_file(context))?;
+
+    let follows_files = stored(image, &all, MIN_ISR).is_some()
+        && origin(image) != Origin::Operator
+        && chosen_for_all(image, in_own_file(context)) == Some(wanted);
+    let changes =
+        [MIN_ISR, MIN_ISR_OF_FILES].map(|name| (name.to_owned(), Some(wanted.to_string())));
+    follows_files.then(|| (all, Changes::from(changes)))
+}
+
+/// The value that an operator has chosen for all brokers, in the files or at run time.
+fn chosen_for_all(image: &MetadataImage, in_own_file: Option<usize>) -> Option<usize> {
+    let in_files = in_files(image, in_own_file);
+    let Some(stored) = stored(image, &ConfigResource::all_brokers(), MIN_ISR) else {
+        return in_files;
+    };
+
+    match (origin(image), in_files) {
+        (Origin::Operator, _) => Some(stored),
+        (Origin::Files, Some(in_files)) => Some(in_files),
+        // A value above that of the files was set at run time, as when a single node has grown.
+        (Origin::Unknown, Some(in_files)) => Some(in_files.max(stored)),
+        // A value stays when the files lose it, because the existing topics rely on it. A 1 is what
+        // every cluster begins with.
+        (Origin::Files | Origin::Unknown, None) => (stored > 1).then_some(stored),
+    }
+}
+
+/// The highest value that a registered broker or the controller was started with. So a rolling
 /// restart raises the value with its first node, and lowers it with its last one.
-fn in_files(context: &Context<'_>) -> Option<usize> {
-    let registered = context
-        .image
-        .brokers
-        .values()
-        .filter_map(|broker| usize::try_from(broker.features.get(MIN_ISR_IN_FILE)?.max).ok());
-    registered.chain(context.settings.layers.chosen_replicas(MIN_ISR)).max()
+fn in_files(image: &MetadataImage, in_own_file: Option<usize>) -> Option<usize> {
+    let registered =
+        image.brokers.values().filter_map(|broker| broker.features.get(MIN_ISR_IN_FILE));
+    registered.filter_map(|range| usize::try_from(range.max).ok()).chain(in_own_file).max()
+}
+
+fn in_own_file(context: &Context<'_>) -> Option<usize> {
+    context.settings.layers.chosen_replicas(MIN_ISR)
 }
 
 fn origin(image: &MetadataImage) -> Origin {
-    match of_all_brokers(image, MIN_ISR_OF_FILES) {
+    let all = ConfigResource::all_brokers();
+    match stored(image, &all, MIN_ISR_OF_FILES) {
         None => Origin::Unknown,
         // A controller that does not know the key leaves it behind when an operator sets the value.
-        of_files if of_files == of_all_brokers(image, MIN_ISR) => Origin::Files,
+        of_files if of_files == stored(image, &all, MIN_ISR) => Origin::Files,
         Some(_) => Origin::Operator,
     }
 }
 
-fn of_all_brokers(image: &MetadataImage, name: &str) -> Option<usize> {
-    image.config(&ConfigResource::all_brokers()).get(name)?.trim().parse().ok()
+fn stored(image: &MetadataImage, resource: &ConfigResource, name: &str) -> Option<usize> {
+    image.config(resource).get(name)?.trim().parse().ok()
 }

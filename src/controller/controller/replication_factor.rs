@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use crate::config::layers::Layers;
-use crate::config::replicas::{DERIVED_ONE, FACTOR, FULL_FACTOR, MIN_ISR, own_factor_option};
+use crate::config::replicas::{FACTOR, FULL_FACTOR, MIN_ISR, is_derived, own_factor_option};
 use crate::controller::features::ALSO_BROKER;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::record::MetadataVersion;
@@ -68,14 +68,15 @@ pub fn few_replicas(
     let chosen = layers.chosen_replicas(own_option.unwrap_or(FACTOR));
     let wanted = chosen.map_or(possible, |factor| factor.min(possible));
     let minimum = image.topic_config(&topic.name, MIN_ISR);
+    let is_marked = minimum.is_some_and(|value| is_derived(MIN_ISR, value));
 
     // One replica is Kafka's default, so it counts as a choice only with evidence: the minimum of 1
     // that the controller or the operator has stored. Two are no default but that of a cluster of
     // two brokers, whose controller leaves its derived minimum as the evidence. See `min_isr`.
     let is_unintended = match replicas {
-        _ if own_option.is_some() => minimum != Some(DERIVED_ONE) || replicas > 1,
+        _ if own_option.is_some() => !is_marked || replicas > 1,
         1 => minimum.and_then(|value| value.trim().parse().ok()) != Some(1),
-        _ => minimum == Some(DERIVED_ONE),
+        _ => is_marked,
     };
     if replicas < wanted && is_unintended {
         return Some(FewReplicas::Unintended { wanted });

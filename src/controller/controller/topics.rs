@@ -220,7 +220,7 @@ fn create_one(
 
     let replication_factor = assignments.first().map_or(0, |first| first.replicas.len());
     if let Some(derived) = rule.derive(replication_factor) {
-        overrides.entry(MIN_ISR.to_owned()).or_insert_with(|| derived.to_owned());
+        overrides.entry(MIN_ISR.to_owned()).or_insert(derived);
     }
 
     let id = TopicId::random(|| context.rng.next_u64());
@@ -384,7 +384,9 @@ fn effective_configs(
     let entry = |option: &'static Opt| {
         let (source, value) = match overrides.get(option.name) {
             Some(value) if is_derived(option.name, value) => {
-                (Source::Default, option.check(value).ok())
+                let derived = option.check(value).ok();
+                let (source, of_brokers) = inherited(option, layers);
+                (if of_brokers == derived { source } else { Source::Default }, derived)
             }
             Some(value) => (Source::Topic, Some(value.clone())),
             None => inherited(option, layers),

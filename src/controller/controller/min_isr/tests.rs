@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::controller::features;
+use crate::controller::replication_factor::{FewReplicas, few_replicas};
 use crate::controller::testing::TestController;
 use crate::protocol::messages::alter_configs_request::{self, AlterConfigsRequest};
 use crate::protocol::messages::alter_partition_reassignments_request::{
@@ -163,6 +164,51 @@ fn a_value_stays_when_the_files_lose_it() {
 
     restart_all(&mut controller, None);
     assert_eq!(in_force(&controller, "t"), 2);
+}
+
+#[test]
+fn a_topic_needs_two_again_when_the_files_lose_their_1() {
+    let mut controller = cluster(3, "1");
+    controller.create("before", &[&[1, 2, 3]]);
+    restart(&mut controller, 1, Some(1));
+    controller.create("meanwhile", &[&[1, 2, 3]]);
+    assert_eq!(["before", "meanwhile"].map(|topic| in_force(&controller, topic)), [1, 1]);
+
+    restart(&mut controller, 1, None);
+    assert_eq!(["before", "meanwhile"].map(|topic| in_force(&controller, topic)), [2, 2]);
+}
+
+#[test]
+fn a_topic_of_two_brokers_follows_the_operator_and_still_lacks_its_third_replica() {
+    let mut controller = cluster(2, "1");
+    controller.create("before", &[&[1, 2]]);
+    restart(&mut controller, 1, Some(2));
+    controller.create("after", &[&[1, 2]]);
+    controller.start(3, 1);
+
+    for name in ["before", "after"] {
+        let few = few_replicas(&controller.image, controller.topic(name), 3, &Default::default());
+        assert_eq!(
+            (in_force(&controller, name), few),
+            (2, Some(FewReplicas::Unintended { wanted: 3 }))
+        );
+    }
+
+    set(&mut controller, ConfigResource::all_brokers(), Some("1"));
+    assert_eq!(["before", "after"].map(|topic| in_force(&controller, topic)), [1, 1]);
+}
+
+#[test]
+fn the_transactions_of_an_earlier_single_node_need_one_of_two_replicas() {
+    let topic = "__transaction_state";
+    let mut controller = cluster(1, "1");
+    controller.create(topic, &[&[1]]);
+    controller.configure(topic, MIN_ISR, "2");
+    controller.start(2, 1);
+
+    reassign(&mut controller, topic, 0, &[1, 2]);
+    catch_up(&mut controller, topic, 0);
+    assert_eq!(in_force(&controller, topic), 1);
 }
 
 #[test]

@@ -244,7 +244,7 @@ fn replicas_min(old: &MetadataImage, topic: &Topic, brokers: usize) -> usize {
 }
 
 /// Gives a topic whose replication factor has changed the value that a controller would derive.
-/// The new controller removes it again if the nodes' files have one.
+/// The new controller corrects it if the nodes' files have another.
 fn derive_min_isr(
     options: &mut ConfigOverrides,
     topic: &Topic,
@@ -252,7 +252,7 @@ fn derive_min_isr(
     brokers: usize,
 ) {
     let stored = options.remove(MIN_ISR);
-    let rule = MinIsrRule { brokers, ..MinIsrRule::of_stored(old) };
+    let rule = MinIsrRule { brokers, ..MinIsrRule::new(old, None) };
     let value = rule.after_resize(&topic.name, stored.as_deref(), topic.replication_factor());
     options.extend(value.map(|value| (MIN_ISR.into(), value.into())));
 }
