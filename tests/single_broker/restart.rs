@@ -171,7 +171,8 @@ fn a_producer_that_has_expired_is_not_refused_like_a_new_one() {
     // The first start expires the producer, and the second one reads a snapshot without it.
     for _ in 0..2 {
         node.stop().unwrap();
-        node = Node::start(dir.path(), &[]);
+        std::thread::sleep(std::time::Duration::from_millis(20));
+        node = Node::start(dir.path(), &[("producer.id.expiration.ms", "1")]);
         wire = node.connect();
         wire.append("t", &["of nobody"]);
     }
