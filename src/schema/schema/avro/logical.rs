@@ -35,6 +35,8 @@ pub(super) enum Logical {
     Uuid,
     /// It is shown as its bytes.
     Duration,
+    /// A decimal that has its scale in its bytes. Its values are shown as those bytes.
+    BigDecimal,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +60,7 @@ impl Logical {
     pub fn of(kind: &Kind, json: &Json) -> Option<Logical> {
         match (json.get("logicalType")?.as_str()?, kind) {
             ("decimal", _) => decimal_of(kind, json).map(Logical::Decimal),
+            ("big-decimal", Kind::Bytes) => Some(Logical::BigDecimal),
             ("uuid", Kind::String | Kind::Fixed(UUID_BYTES)) => Some(Logical::Uuid),
             ("duration", Kind::Fixed(12)) => Some(Logical::Duration),
             (name, Kind::Int | Kind::Long) => {
@@ -80,6 +83,7 @@ impl Logical {
             }
             Logical::Uuid => "uuid".to_owned(),
             Logical::Duration => "duration".to_owned(),
+            Logical::BigDecimal => "big-decimal".to_owned(),
         }
     }
 }

@@ -103,18 +103,8 @@ impl<'a> Comparison<'a> {
 
     fn message(&mut self, read: &'a Message, written: &'a Message) {
         let Roles { reader, writer } = self.roles;
-        let names_of = |message: &'a Message| -> BTreeSet<&str> {
-            message.fields.iter().map(|field| field.name.as_str()).collect()
-        };
-        let read_names = names_of(read);
-        let written_names = names_of(written);
-
-        // A field may get a new name. If both schemas have both names, the fields were renumbered.
-        let has_changed_places = |field: &Field, old: &Field| {
-            field.name != old.name
-                && written_names.contains(&*field.name)
-                && read_names.contains(&*old.name)
-        };
+        let old_numbers: BTreeMap<&str, u32> =
+            written.fields.iter().map(|field| (field.name.as_str(), field.number)).collect();
 
         for field in &read.fields {
             let path = join(&read.name, &field.name);
@@ -127,14 +117,18 @@ impl<'a> Comparison<'a> {
                     problem,
                     "keep the same required fields, and make new ones optional",
                 );
+            } else if let Some(number) =
+                old_numbers.get(&*field.name).filter(|number| **number != field.number)
+            {
+                let problem =
+                    self.differs("its number", &field.number.to_string(), &number.to_string());
+                let problem = problem + ", so its values are lost, or read as another field";
+                self.refuse(
+                    &path,
+                    problem,
+                    "keep the number of each field, and give a new field a new name",
+                );
             } else if let Some(old) = old {
-                if has_changed_places(field, old) {
-                    let what = format!("field {}", field.number);
-                    let problem = self.differs(&what, &field.name, &old.name);
-                    let problem = problem + ", so one field is read as another";
-                    self.refuse(&path, problem, "keep the number of each field");
-                    continue;
-                }
                 self.labels(&path, field, old);
                 self.field_types(&path, field, old);
             }

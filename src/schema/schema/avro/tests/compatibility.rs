@@ -99,6 +99,7 @@ fn a_logical_type_that_alters_values_is_refused() {
         (decimal(9, 2), decimal(8, 2), true),
         (decimal(9, 2), decimal(12, 2), false),
         (decimal(9, 2), "'bytes'".to_owned(), true),
+        ("'bytes'".to_owned(), logical("bytes", "big-decimal"), true),
         (millis.clone(), logical("long", "timestamp-micros"), true),
         (millis.clone(), logical("long", "local-timestamp-millis"), true),
         (logical("int", "date"), millis.clone(), true),

@@ -91,8 +91,12 @@ fn fields_and_the_values_of_enums_may_be_renamed_but_not_renumbered() {
     let net_first = "int32 net = 1; int32 tax = 2;";
     assert_eq!(paths(net_first, "int32 tax = 1; int32 net = 2;"), "M.tax M.net");
 
-    let replaced = "int32 old_net = 1; int32 tax = 2; double net = 3;";
-    assert_eq!([paths(net_first, replaced), paths(replaced, net_first)], ["", ""]);
+    let inserted = "int32 net = 1; int32 discount = 2; int32 tax = 3;";
+    assert_eq!([paths(net_first, inserted), paths(inserted, net_first)], ["M.tax", "M.tax"]);
+    assert_eq!(paths("int32 net = 1;", "int32 net = 2;"), "M.net");
+
+    let renamed = "int32 old_net = 1; int32 tax = 2; double exact_net = 3;";
+    assert_eq!([paths(net_first, renamed), paths(renamed, net_first)], ["", ""]);
 
     let state = |name: &str, values: &str| format!("{name} a = 1; enum {name} {{ {values} }}");
     let old = state("S", "NEW = 0; PAID = 1;");
