@@ -57,6 +57,7 @@ def test_no_topic_is_created_before_each_voter_has_started(new_cluster):
 
     refusal = ottla(first, "topic", "create", "orders", code=1).stderr
     assert "only 2 broker(s) have registered. Start the other nodes" in refusal
+    assert "`ottla topic create`" in ottla(first, "produce", "orders", stdin="paid\n", code=3).stderr
 
     cluster.nodes[3] = late.start()
     ottla(first, "topic", "create", "orders")

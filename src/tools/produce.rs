@@ -34,7 +34,7 @@ use super::escape::{quoted, unescape};
 use super::failure::Failure;
 use super::output;
 use super::position::now_ms;
-use super::refusal::{OrFail, PARTLY_DONE, failed, has_partitions};
+use super::refusal::{self, OrFail, PARTLY_DONE, failed, has_partitions};
 use super::registry::{RegistryFlags, refused};
 use super::session::{Flags, Session};
 use super::signals::StopSignals;
@@ -425,7 +425,14 @@ impl Arguments {
             }
         }
 
-        let topic = find_topic(&mut session.client, name).await.map_err(failed(&what))?;
+        let topic = find_topic(&mut session.client, name).await.map_err(|error| match error {
+            CallError::ErrorResponse { code: code @ ErrorCode::UnknownTopicOrPartition } => {
+                let why = "the brokers have not created it on first use. `ottla topic create` \
+                           creates it, or says why it cannot";
+                refusal::refused(&what, code, Some(&why.into()))
+            }
+            other => failed(&what)(other),
+        })?;
         has_partitions(&what, &topic, self.partition.as_ref().map(std::slice::from_ref))?;
         let retention = match retention {
             Some(known) => known,
