@@ -59,11 +59,21 @@ def test_init_writes_a_chosen_password_by_the_rules_of_each_client(tmp_path):
     assert r'sasl.password=a"b\t' in (tmp_path / "admin.librdkafka.conf").read_text().splitlines()
 
 
-def test_init_says_that_more_brokers_add_no_replicas_to_a_single_node(tmp_path):
+def test_init_says_that_more_brokers_add_no_controllers_to_a_single_node(tmp_path):
     init = ["security", "init", "--dir", tmp_path, "--node"]
 
     assert not ottla(*init, "a.test").stderr
-    assert "replication factor 1" in ottla(*init, "a.test,b.test,c.test").stderr
+    assert "keeps its 1 controller" in ottla(*init, "a.test,b.test,c.test").stderr
+
+
+def test_a_cluster_that_grows_is_told_of_a_file_that_keeps_topics_once(tmp_path):
+    init = ["security", "init", "--dir", tmp_path, "--node"]
+    ottla(*init, "one.example.com")
+    with (tmp_path / "node1/server.properties").open("a") as file:
+        file.write("default.replication.factor=1\n")
+
+    grown = ottla(*init, "one.example.com,two.example.com,three.example.com")
+    assert "node1/server.properties keeps new topics at fewer replicas" in grown.stderr
 
 
 def test_dev_secure_lets_only_its_administrator_in_also_after_a_restart(tmp_path):

@@ -16,6 +16,7 @@ use ottla_base::types::{Uuid, shell};
 use ottla_config::config::authorizer::STANDARD_AUTHORIZER;
 use ottla_config::config::encoding;
 use ottla_config::config::listener::parse_address;
+use ottla_config::config::replicas::FULL_FACTOR;
 use ottla_security::sasl::scram::{self, Hash};
 
 use self::authority::Authority;
@@ -134,6 +135,10 @@ pub fn run(Command::Init(init): &Command) -> Result<(), Failure> {
 
     warn_of_foreign_voters(&members.foreign_voters(&quorum), &init.dir);
 
+    if !starts.is_empty() {
+        warn_of_few_replicas(&members.with_fewer_replicas(nodes.len().min(FULL_FACTOR)), &init.dir);
+    }
+
     let voters = quorum.entries.len();
     if !starts.is_empty() && quorum.voter(1).is_some() && voters < nodes.len().min(3) {
         output::warn(&format!(
@@ -188,6 +193,17 @@ fn warn_of_foreign_voters(ids: &[usize], dir: &Path) {
             "the options of node {id} name other voters than those of the first nodes, so the \
              cluster can split. Remove {dir}/node{id}/server.properties, run this command again, \
              and restart that node with the new file"
+        ));
+    }
+}
+
+fn warn_of_few_replicas(ids: &[usize], dir: &Path) {
+    let dir = dir.display();
+    for id in ids {
+        output::warn(&format!(
+            "{dir}/node{id}/server.properties keeps new topics at fewer replicas than this cluster \
+             could give them. Remove its options for replication factors and for minimums of \
+             in-sync replicas, and restart that node before you start the new ones"
         ));
     }
 }

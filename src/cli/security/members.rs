@@ -8,6 +8,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use ottla_base::types::address::format_address;
+use ottla_config::config::replicas::FACTOR;
 use ottla_config::config::{encoding, properties};
 
 use super::{ADMIN_FILE, Address, bootstrap, failed};
@@ -70,6 +71,15 @@ impl<'a> Members<'a> {
 
     pub fn is_empty(&self) -> bool {
         self.options.is_empty()
+    }
+
+    /// The nodes whose files give a new topic fewer replicas than `wanted`.
+    pub fn with_fewer_replicas(&self, wanted: usize) -> Vec<usize> {
+        let is_lower = |options: &Options| {
+            let factor = options.get(FACTOR).and_then(|text| text.trim().parse::<usize>().ok());
+            factor.is_some_and(|factor| factor < wanted)
+        };
+        self.options.iter().filter(|(_, options)| is_lower(options)).map(|(id, _)| *id).collect()
     }
 
     pub fn has(&self, id: usize) -> bool {
