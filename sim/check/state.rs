@@ -170,6 +170,7 @@ impl StateChecker {
         let (runs_since, disk_usual_since) = (world.running_since(node), disk.healthy_since());
         state.now = Timing {
             at: world.now(),
+            elapsed: world.now() + world.scheduler.leaped(),
             running_since: runs_since,
             disk_healthy_since: disk_usual_since,
             long_reads_until: disk.long_reads_until(),
@@ -498,7 +499,7 @@ impl State {
                     true => sequences.apply(&appended),
                     false => sequences.on_appended(log, &appended)?,
                 }
-                sequences.note_time(&appended, now.at);
+                sequences.note_time(&appended, now.elapsed);
                 let (batches, durable_end) = (&replica.batches, replica.durable_end);
                 segments.on_appended(log, &appended, batches, durable_end, now)?;
                 self.check_leader_is_complete(log, *base)?;
@@ -513,7 +514,7 @@ impl State {
             }
             Event::OutOfOrderSequence { sent, .. } => sequences.on_refused(log, sent)?,
             Event::ProducersChecked { producers, .. } => {
-                sequences.on_check(producers, now.at);
+                sequences.on_check(producers, now.elapsed);
                 sequences.on_producers(log, producers, &replica.batches)?;
                 check_indexes(disk, log, replica)?;
             }
@@ -610,7 +611,7 @@ impl State {
         let now = self.now;
         let LogState { replica, sequences, segments } = self.log_state(log);
         segments.on_recovered();
-        sequences.on_start(producers, now.at, now.has_wall_jumped);
+        sequences.on_start(producers, now.elapsed, now.has_wall_jumped);
         let acked_end = replica.acked_end();
         let change = disk.with_volume(|volume| replica.on_recovered(volume, dir, span, losses))?;
         disk.with_volume(|volume| files::check_epochs(volume, dir))?;

@@ -36,7 +36,7 @@ pub struct ExpectedProducers {
 /// When the broker has last forgotten idle producers. They are not in its snapshots either.
 #[derive(Clone, Copy, Default)]
 struct Expiry {
-    /// The time of the run at the latest check or start.
+    /// `Timing::elapsed` at the latest check or start.
     at: Option<Duration>,
     /// The latest wall time of a start, which goes by the age of a snapshot.
     start_ms: Option<i64>,
@@ -54,7 +54,7 @@ pub fn may_expire_in(elapsed: Duration, expiration_ms: i64) -> bool {
 struct ExpectedProducer {
     epoch: i16,
     timestamp_ms: i64,
-    /// The time of the run at its last append. `None` if the batch was only found in the log.
+    /// `Timing::elapsed` at its last append. `None` if the batch was only found in the log.
     appended_at: Option<Duration>,
     /// The latest of the epoch, oldest first.
     batches: VecDeque<ProducerBatch>,
@@ -113,7 +113,7 @@ impl ExpectedProducers {
         });
     }
 
-    /// The batch that was just applied was appended at this time of the run.
+    /// The batch that was just applied was appended at this `Timing::elapsed`.
     pub fn note_time(&mut self, batch: &Batch, at: Duration) {
         let is_applied = !(batch.is_control && batch.records().is_empty());
         if let Some(sent) = batch.sent.filter(|_| is_applied)

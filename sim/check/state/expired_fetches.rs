@@ -40,6 +40,8 @@ pub struct Timing {
     pub disk_healthy_since: Duration,
     /// When the latest read of a large file has ended. A fetch does not look again during its read.
     pub long_reads_until: Duration,
+    /// `at` with all leaps so far: the time that has passed for the nodes.
+    pub elapsed: Duration,
     /// The wall clock of the node has been set in this run.
     pub has_wall_jumped: bool,
 }

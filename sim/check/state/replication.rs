@@ -277,7 +277,7 @@ impl State {
         }
         let appended = disk.with_volume(|v| replica.on_appended(v, base, end, epoch).cloned())?;
         sequences.apply(&appended);
-        sequences.note_time(&appended, now.at);
+        sequences.note_time(&appended, now.elapsed);
         self.committed_log(log).on_written(log, &appended)
     }
 

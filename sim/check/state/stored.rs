@@ -344,7 +344,7 @@ impl State {
             Event::ProducersInstalled { ref producers, .. } if !rules.was_untiered => {
                 let end = self.logs.get(&log).map_or(Offset(0), |it| it.replica.end);
                 return model
-                    .check_producers(producers, end, stored.wall_ms, self.now.at)
+                    .check_producers(producers, end, stored.wall_ms, self.now.elapsed)
                     .or_else(|it| broken(Invariant::TiersUnnoticed, format!("{log}: {it}")));
             }
             _ => {}
