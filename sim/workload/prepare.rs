@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use ottla::client::CallError;
+use ottla::config::replicas::FULL_FACTOR;
 use ottla::env::Env;
 use ottla::env::clock::Clock;
 use ottla::protocol::error::ErrorCode;
@@ -14,7 +15,8 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str) {
     let mut client = workload.client(env, name);
     // A topic needs as many brokers as it has replicas.
     let replicas = workload.plan.options.get("default.replication.factor");
-    let brokers_min = replicas.and_then(|count| count.parse().ok()).unwrap_or(1);
+    let by_default = workload.plan.brokers().count().min(FULL_FACTOR);
+    let brokers_min = replicas.and_then(|count| count.parse().ok()).unwrap_or(by_default);
     loop {
         let found = client.topics().await;
         let brokers = client.brokers().len();
