@@ -226,19 +226,31 @@ fn change_of_topic(
 fn change_to_files(context: &Context<'_>) -> Option<(ConfigResource, Changes)> {
     let image = context.image;
     let all = ConfigResource::all_brokers();
-    let wanted = in_files(image, in_own_file(context))?;
+    let stored = stored(image, &all, MIN_ISR)?;
+    let wanted = in_files(image, in_own_file(context)).max()?;
+    if origin(image) == Origin::Operator
+        || chosen_for_all(image, in_own_file(context)) != Some(wanted)
+    {
+        return None;
+    }
 
-    let follows_files = stored(image, &all, MIN_ISR).is_some()
-        && origin(image) != Origin::Operator
-        && chosen_for_all(image, in_own_file(context)) == Some(wanted);
+    // Kafka and earlier releases show the origin as an unknown option, so it is stored only when the
+    // files may be about to lower the value. Brokers show that by disagreeing for a while. The file
+    // of a node that is only a controller changes without such a sign.
+    let roles = context.settings.layers.startup("process.roles");
+    let is_only_controller = roles.is_some_and(|roles| !roles.value.contains("broker"));
+    let is_settled = in_files(image, in_own_file(context)).all(|value| value == stored)
+        && !(is_only_controller && in_own_file(context).is_some());
+
     let changes =
         [MIN_ISR, MIN_ISR_OF_FILES].map(|name| (name.to_owned(), Some(wanted.to_string())));
-    follows_files.then(|| (all, Changes::from(changes)))
+    (!is_settled).then(|| (all, Changes::from(changes)))
 }
 
 /// The value that an operator has chosen for all brokers, in the files or at run time.
 fn chosen_for_all(image: &MetadataImage, in_own_file: Option<usize>) -> Option<usize> {
-    let in_files = in_files(image, in_own_file);
+    // A rolling restart raises the highest value with its first node, and lowers it with its last one.
+    let in_files = in_files(image, in_own_file).max();
     let Some(stored) = stored(image, &ConfigResource::all_brokers(), MIN_ISR) else {
         return in_files;
     };
@@ -254,12 +266,11 @@ fn chosen_for_all(image: &MetadataImage, in_own_file: Option<usize>) -> Option<u
     }
 }
 
-/// The highest value that a registered broker or the controller was started with. So a rolling
-/// restart raises the value with its first node, and lowers it with its last one.
-fn in_files(image: &MetadataImage, in_own_file: Option<usize>) -> Option<usize> {
+/// The values that the registered brokers and the controller were started with.
+fn in_files(image: &MetadataImage, in_own_file: Option<usize>) -> impl Iterator<Item = usize> {
     let registered =
         image.brokers.values().filter_map(|broker| broker.features.get(MIN_ISR_IN_FILE));
-    registered.filter_map(|range| usize::try_from(range.max).ok()).chain(in_own_file).max()
+    registered.filter_map(|range| usize::try_from(range.max).ok()).chain(in_own_file)
 }
 
 fn in_own_file(context: &Context<'_>) -> Option<usize> {

@@ -157,6 +157,18 @@ fn the_files_raise_the_value_with_their_first_node_and_lower_it_with_their_last(
 }
 
 #[test]
+fn files_that_agree_with_the_stored_value_add_no_option_and_can_still_lower_it() {
+    let mut controller = cluster(3, "2");
+    controller.create("t", &[&[1, 2, 3]]);
+
+    restart_all(&mut controller, Some(2));
+    assert_eq!(controller.image.config(&ConfigResource::all_brokers()).len(), 1);
+
+    restart_all(&mut controller, Some(1));
+    assert_eq!(in_force(&controller, "t"), 1);
+}
+
+#[test]
 fn a_value_stays_when_the_files_lose_it() {
     let mut controller = cluster(3, "2");
     restart_all(&mut controller, Some(2));
