@@ -522,10 +522,7 @@ impl State {
             Event::Acknowledged { base, end, acks, .. } => {
                 replica.on_acknowledged(*end, *acks)?;
                 self.acknowledged += end.0 - base.0;
-                match acks {
-                    -1 => self.check_acknowledged(log, *end)?,
-                    _ => self.on_early_answer(log, *end)?,
-                }
+                self.check_answer(log, *end, *acks)?;
             }
             Event::RecordsDeleted { start, .. } => self.check_deletion(log, *start)?,
             Event::Fetched { from, .. } | Event::FetchExpired { from, .. }

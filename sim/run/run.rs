@@ -305,11 +305,7 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     wait_for_clients(&world, &operator, &budget, &workload, || true).await?;
     check_unexpected_stop(&operator)?;
 
-    let mut entries =
-        damage::without_damaged(&budget, workload.history.entries()).map_err(violation_failure)?;
-    if plan.is_gate || !checker.has_answered_early() {
-        history::hold_acks_1_to_acks_all(&mut entries);
-    }
+    let entries = judged_history(&plan, &observers)?;
     if !workload.running().is_empty() {
         // A client still waits for destroyed records, so the history is not complete.
         return check_last_copies().map(|()| Summary::default());
@@ -496,6 +492,17 @@ async fn recover(
         nemesis.heal(nodes);
     }
     Ok(true)
+}
+
+/// The history as the checkers take it. Only an early answer in the run excuses a batch with acks=1.
+fn judged_history(plan: &Plan, observers: &Observers) -> Result<Vec<Entry>, Failure> {
+    let Observers { workload, budget, checker, .. } = observers;
+    let mut entries =
+        damage::without_damaged(budget, workload.history.entries()).map_err(violation_failure)?;
+    if plan.is_gate || !checker.has_answered_early() {
+        history::hold_acks_1_to_acks_all(&mut entries);
+    }
+    Ok(entries)
 }
 
 /// What the plan allows that the history does not tell.

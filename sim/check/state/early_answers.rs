@@ -19,7 +19,12 @@ impl StateChecker {
 }
 
 impl State {
-    pub(super) fn on_early_answer(&mut self, log: Log, end: Offset) -> Verdict {
+    /// `acks` is that of the probe: 1 if the answer may have come before the commit.
+    pub(super) fn check_answer(&mut self, log: Log, end: Offset, acks: i16) -> Verdict {
+        if acks == -1 {
+            return self.check_acknowledged(log, end);
+        }
+
         self.has_answered_early = true;
         if self.logs[&log].replica.without_flush || self.has_led_too_few(log) {
             return Ok(());

@@ -404,11 +404,8 @@ async fn start_on(
     if membership.is_controller {
         let endpoints =
             quorum.own_endpoints().iter().map(|at| registered(&listeners, at)).collect();
-        let registration = ControllerRegistration {
-            incarnation_id,
-            endpoints,
-            is_also_broker: membership.is_broker,
-        };
+        let is_also_broker = membership.is_broker;
+        let registration = ControllerRegistration { incarnation_id, endpoints, is_also_broker };
         registration.begin(&broker, &mut updates, &published).await?;
     }
     if membership.is_broker {
@@ -730,9 +727,7 @@ pub(super) fn controller_options(
             cluster_id: disks.cluster_id().to_owned(),
             layers: layers.clone(),
             num_partitions: config.num_partitions,
-            default_replication_factor: layers
-                .startup(FACTOR)
-                .map(|_| config.default_replication_factor as i16),
+            default_replication_factor: layers.chosen_replicas(FACTOR).map(|count| count as i16),
             delete_topics: config.delete_topic_enable,
             balance_interval: config.auto_leader_rebalance_enable.then(|| {
                 Duration::from_secs(config.leader_imbalance_check_interval_seconds.max(1) as u64)

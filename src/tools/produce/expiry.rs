@@ -126,7 +126,7 @@ pub async fn create_keeping(
 /// For a user who may not read the broker's option, only the right to create the topic decides.
 async fn forbids_creation_on_demand(admin: &Admin) -> bool {
     let brokers = cluster::active_ids(admin).await.unwrap_or_default();
-    let Some(&node) = brokers.iter().next() else { return false };
+    let Some(&node) = brokers.first() else { return false };
 
     let settings =
         options::describe(admin, &Resource::Broker(node), Some(&[CREATING_OPTION])).await;
