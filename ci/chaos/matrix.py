@@ -2,7 +2,7 @@
 
 A cell is named FAULT.PLACE.ROLES.REPLICAS, with .SWITCH after it if an option is 0.
 
-The run fails if Ottla loses a record that it acknowledged with acks=all,
+The run fails if Ottla loses a record that it acknowledged, with acks=all or with acks=1,
 panics, does not recover, does not serve during the fault, or passes its health check while something is wrong.
 """
 
