@@ -305,7 +305,13 @@ impl Cluster {
                 let raises_epoch = self.around.raises_epochs();
                 self.around.mark(
                     partition,
-                    TxnMarker { producer, aborts, coordinator_epoch, raises_epoch },
+                    TxnMarker {
+                        producer,
+                        aborts,
+                        coordinator_epoch,
+                        raises_epoch,
+                        decided_ms: None,
+                    },
                 )?;
                 let waiting = &mut self.around.unacknowledged;
                 if !response_lost && waiting.remove(&message) && waiting.is_empty() {
@@ -559,7 +565,7 @@ impl Around {
     fn mark(&mut self, index: u8, marker: TxnMarker) -> Verdict {
         let Partition { producers, verifications, records, .. } =
             &mut self.partitions[usize::from(index)];
-        let TxnMarker { producer, aborts, coordinator_epoch, raises_epoch } = marker;
+        let TxnMarker { producer, aborts, coordinator_epoch, raises_epoch, .. } = marker;
         let (header, end) =
             (*marker.to_batch(0).header(), EndTxnMarker { aborts, coordinator_epoch });
         verifications.on_marker(&marker);

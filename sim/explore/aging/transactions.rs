@@ -421,6 +421,7 @@ impl Known {
             producer: self.producer,
             aborts: self.state == PrepareAbort,
             raises_epoch: self.raises_epoch,
+            decided_ms: self.updated_ms,
             partitions: self.partitions.clone(),
         })
     }

@@ -576,7 +576,8 @@ fn draw_batch(list: &List, leader_epoch: LeaderEpoch, now_ms: i64, prng: &mut Pr
         let producer = ProducerIdAndEpoch { id, epoch };
         let aborts = prng.happens(0.5);
         let coordinator_epoch = leader_epoch.0;
-        return TxnMarker { producer, aborts, coordinator_epoch, raises_epoch }.to_batch(now_ms);
+        return TxnMarker { producer, aborts, coordinator_epoch, raises_epoch, decided_ms: None }
+            .to_batch(now_ms);
     }
 
     let base_sequence = match list.data_of(id).next() {

@@ -32,6 +32,7 @@ pub async fn handle(
             aborts: !requested.transaction_result,
             coordinator_epoch: requested.coordinator_epoch,
             raises_epoch: i16::from(requested.transaction_version) >= EPOCHS_RAISED_SINCE,
+            decided_ms: (requested.decided_ms >= 0).then_some(requested.decided_ms),
         };
         for topic in &requested.topics {
             let partitions = topic.partition_indexes.iter();

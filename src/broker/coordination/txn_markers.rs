@@ -234,6 +234,7 @@ impl Coordinators {
             aborts: ending.aborts,
             coordinator_epoch: decision.epoch().0,
             raises_epoch: ending.raises_epoch,
+            decided_ms: Some(ending.decided_ms),
         };
         let partitions = remaining.take().unwrap_or(ending.partitions);
         let unmarked = self.write_markers(&marker, partitions).await.ok()?;
@@ -326,6 +327,7 @@ impl Coordinators {
             topics: topics.collect(),
             coordinator_epoch: marker.coordinator_epoch,
             transaction_version: if marker.raises_epoch { RAISES_EPOCH } else { 0 },
+            decided_ms: marker.decided_ms.unwrap_or(-1),
         };
         Some(self.marker_calls.call(&self.cluster.address_of(leader)?, partitions.clone(), item))
     }

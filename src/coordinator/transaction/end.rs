@@ -32,6 +32,8 @@ pub struct Ending {
     pub producer: ProducerIdAndEpoch,
     pub aborts: bool,
     pub raises_epoch: bool,
+    /// The time of the decision. It is stored, so each later coordinator has the same one.
+    pub decided_ms: i64,
     pub partitions: TopicPartitions,
 }
 
@@ -96,6 +98,7 @@ impl Transactions {
             producer: known.producer,
             aborts: known.state.aborts(),
             raises_epoch: known.version >= EPOCHS_RAISED_SINCE,
+            decided_ms: known.updated_ms,
             partitions: known.partitions.clone(),
         })
     }

@@ -199,7 +199,7 @@ mod tests {
 
     fn marker(epoch: i16, raises_epoch: bool) -> TxnMarker {
         let producer = ProducerIdAndEpoch { id: ID, epoch };
-        TxnMarker { producer, aborts: true, coordinator_epoch: 0, raises_epoch }
+        TxnMarker { producer, aborts: true, coordinator_epoch: 0, raises_epoch, decided_ms: None }
     }
 
     #[test]

@@ -127,6 +127,7 @@ impl Walk<'_> {
             aborts,
             coordinator_epoch: 0,
             raises_epoch: false,
+            decided_ms: None,
         };
         self.note(marker);
         if self.timed.decide(|groups, ctx| groups.on_marker(&marker, ctx)).is_err() {

@@ -379,6 +379,7 @@ impl Step {
             aborts: ending.aborts,
             coordinator_epoch: 0,
             raises_epoch: ending.raises_epoch,
+            decided_ms: None,
         };
         self.markers += 1;
         if self.rules.takes_back {

@@ -143,7 +143,13 @@ impl World {
 
     fn end(&mut self, producer: i64, aborts: bool) {
         let InTransaction { producer, .. } = in_transaction(producer);
-        let marker = TxnMarker { producer, aborts, coordinator_epoch: 0, raises_epoch: false };
+        let marker = TxnMarker {
+            producer,
+            aborts,
+            coordinator_epoch: 0,
+            raises_epoch: false,
+            decided_ms: None,
+        };
         self.on_event(|groups, ctx| groups.on_marker(&marker, ctx)).unwrap();
     }
 

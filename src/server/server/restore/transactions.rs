@@ -103,6 +103,7 @@ impl CommitDecisions {
             aborts: !self.is_committed(log.id.1, producer),
             coordinator_epoch: NO_COORDINATOR,
             raises_epoch: false,
+            decided_ms: None,
         };
         Ok(reader.open_transactions(log).await?.into_iter().map(marker).collect())
     }

@@ -65,6 +65,7 @@ impl Stored {
                 aborts: nth % 2 == 0,
                 coordinator_epoch: 0,
                 raises_epoch: false,
+                decided_ms: None,
             };
             log.append_marker(&marker, LeaderEpoch(epoch), timestamp_ms).unwrap();
             sync(&mut log).await;

@@ -342,8 +342,13 @@ fn an_abort_that_a_full_disk_cannot_take_back_at_once_neither_fails_the_log_nor_
         });
         records.push(NewRecord::default());
         append(&mut log, &records.build_batch());
-        let marker =
-            |aborts| TxnMarker { producer, aborts, coordinator_epoch: 0, raises_epoch: false };
+        let marker = |aborts| TxnMarker {
+            producer,
+            aborts,
+            coordinator_epoch: 0,
+            raises_epoch: false,
+            decided_ms: None,
+        };
         let index = segment_path(Path::new(DIR), Offset(0), FileKind::TxnIndex);
 
         // The index is created and gets its entry. The marker and all truncations find no space.

@@ -77,7 +77,13 @@ fn append_transaction(log: &mut Log<MemoryEnv>, id: i64, sequence: i32) {
 
 fn abort(log: &mut Log<MemoryEnv>, id: i64) {
     let producer = ProducerIdAndEpoch { id: ProducerId(id), epoch: 0 };
-    let marker = TxnMarker { producer, aborts: true, coordinator_epoch: 0, raises_epoch: false };
+    let marker = TxnMarker {
+        producer,
+        aborts: true,
+        coordinator_epoch: 0,
+        raises_epoch: false,
+        decided_ms: None,
+    };
     log.append_marker(&marker, LeaderEpoch(0), log.end().0 + 1).unwrap();
 }
 

@@ -45,8 +45,13 @@ async fn leader_with_marker_at(start: Offset) -> Arc<Partition> {
     };
     partition.on_registration(&registration, |_| None);
 
-    let marker =
-        TxnMarker { producer: PRODUCER, aborts: false, coordinator_epoch: 0, raises_epoch: false };
+    let marker = TxnMarker {
+        producer: PRODUCER,
+        aborts: false,
+        coordinator_epoch: 0,
+        raises_epoch: false,
+        decided_ms: None,
+    };
     partition.append_marker(&marker, LeaderEpoch(0)).unwrap();
     partition
 }
@@ -125,8 +130,13 @@ async fn a_mirror_takes_only_batches_of_its_source_and_after_its_promotion_none(
     assert!(matches!(mirror(2), Err(MirrorError::NotAtEnd { .. })));
     assert_eq!(mirror(1).unwrap().end, Offset(2));
 
-    let marker =
-        TxnMarker { producer: PRODUCER, aborts: true, coordinator_epoch: 0, raises_epoch: false };
+    let marker = TxnMarker {
+        producer: PRODUCER,
+        aborts: true,
+        coordinator_epoch: 0,
+        raises_epoch: false,
+        decided_ms: None,
+    };
     assert_eq!(partition.append_marker(&marker, LeaderEpoch(0)).unwrap(), Offset(2));
 
     partition.set_mirrored(false);
