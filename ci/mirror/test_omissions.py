@@ -106,35 +106,16 @@ def test_a_consumer_that_has_started_too_early_holds_the_promotion_up(source, co
     assert topics.commits(copy, topic, topic) == [(10, "")]
 
 
-def test_waiting_jobs_hold_the_promotion_up_until_the_printed_command_has_run(source, copy, mirror):
+def test_a_queue_goes_on_with_its_waiting_jobs_after_a_promotion(source, copy, mirror):
     topic = topics.create(source, topics.unique("jobs"))
     topics.write(source, topic, range(10))
+    ottla(source, "group", "seek", topic, "--share", "--topic", topic, "--to", 1)
+    mirror.start(topic).wait_for_round(topic)
+    mirror.kill()
     ottla(source, "group", "seek", topic, "--share", "--topic", topic, "--to", 3)
-    mirror.start(topic).wait_for_round(topic)
 
-    [entry] = [line for line in mirror.ask("promote", topic, code=2).stderr.splitlines() if line.startswith(LOSS)]
-    assert f"the share group {topic} has waiting jobs" in entry
-    ottla(copy, *entry.split("`")[1].split()[1:])
-
-    assert topic + " has waiting jobs" not in mirror.ask("promote", topic).stderr
-    assert ottla(copy, "consume", topic, "-g", topic, "--share", "-c", 7).stdout.split() == list("3456789")
-
-
-def test_jobs_that_are_deleted_or_done_here_hold_no_promotion_up(source, copy, mirror):
-    topic = topics.create(source, topics.unique("done"))
-    topics.write(source, topic, range(10))
-    for group, offset in ((f"{topic}-expired", 1), (f"{topic}-moved", 5)):
-        ottla(source, "group", "seek", group, "--share", "--topic", topic, "--to", offset)
-    mirror.start(topic).wait_for_round(topic)
-    ottla(copy, "group", "seek", f"{topic}-moved", "--share", "--topic", topic, "--to", 10)
-
-    printed = mirror.ask("status", topic).stderr
-    assert f"{LOSS}the share group {topic}-expired" in printed
-    assert f"warning: the share group {topic}-moved is further here" in printed
-
-    ottla(source, "topic", "trim", topic, "--before", 10, "--yes")
-    mirror.wait_until("the deletion", lambda: topics.offsets(copy, topic, topics.EARLIEST) == [10])
     assert LOSS not in mirror.ask("promote", topic).stderr
+    assert ottla(copy, "consume", topic, "-g", topic, "--share", "-c", 7).stdout.split() == list("3456789")
 
 
 def test_schemas_that_came_after_the_import_hold_the_promotion_up_and_numbers_do_not(keep, tmp_path, new_mirror):

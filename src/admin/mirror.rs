@@ -43,6 +43,7 @@ mod copier;
 mod creation;
 pub mod findings;
 pub mod following;
+mod group_options;
 pub mod groups;
 mod layout;
 mod position;

@@ -9,7 +9,7 @@ use crate::client::fetch::{EARLIEST, LATEST};
 use crate::cluster::{self, PartitionId};
 use crate::env::erased::Boxed;
 use crate::logs::Logs;
-use crate::mirror::groups::OWN_GROUP;
+use crate::mirror::groups::has_notes;
 use crate::offsets::Offsets;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::metadata_response::MetadataResponseTopic;
@@ -81,8 +81,7 @@ impl GroupLag {
 
     fn new(group: Group, progress: ByTopic) -> GroupLag {
         let mut topics = BTreeMap::<Text, Vec<PartitionLag>>::new();
-        // The offsets of the mirror's own group are notes, and no consumer lags behind them.
-        for (topic, partitions) in progress.into_iter().filter(|_| group.name != OWN_GROUP) {
+        for (topic, partitions) in progress.into_iter().filter(|_| !has_notes(&group.name)) {
             let row =
                 |(index, progress)| PartitionLag { index, progress, ..PartitionLag::default() };
             topics.insert(topic, partitions.into_iter().map(row).collect());

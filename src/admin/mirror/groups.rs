@@ -1,14 +1,19 @@
 //! Reads and commits the offsets of groups, and the notes that the mirror keeps in a group of its own.
+//!
+//! The offset of a share group is its first job that is not done. The jobs behind it that are done
+//! already come again after a cut-over.
 
 use std::collections::BTreeMap;
 
 use super::Patterns;
 use super::trouble::{Failed, Step};
 use crate::client::CallError;
+use crate::client::group::share_offsets::{alter_request, describe_request};
 use crate::cluster::{self, PartitionId, by_topic};
 use crate::coordinators::Coordinators;
-use crate::groups::{self, Kind, Listed};
+use crate::groups::{self, Kind};
 use crate::protocol::error::ErrorCode;
+use crate::protocol::messages::describe_share_group_offsets_response::DescribeShareGroupOffsetsResponseGroup;
 use crate::protocol::messages::offset_commit_request::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
@@ -21,7 +26,9 @@ use crate::words::examples;
 use crate::{Admin, Error, check, only};
 
 /// The group in the copy's cluster whose offsets are the ends of the last round. It has no members.
-pub const OWN_GROUP: &str = "ottla.mirror";
+pub(super) const OWN_GROUP: &str = "ottla.mirror";
+/// The group in the copy's cluster whose offsets are the `commit_notes`.
+pub(super) const COMMITS_GROUP: &str = "ottla.mirror.commits";
 
 const GROUPS_PER_REQUEST: usize = 100;
 /// The offsets of one commit must fit into one batch of the coordinator.
@@ -35,8 +42,9 @@ pub(super) struct Commit {
 
 pub(super) type Commits = BTreeMap<PartitionId, Commit>;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Group {
+    pub kind: Kind,
     pub has_members: bool,
     pub commits: Commits,
 }
@@ -44,9 +52,7 @@ pub(super) struct Group {
 /// The selected groups of one cluster.
 #[derive(Debug, Default)]
 pub(super) struct Groups {
-    /// Without the share groups.
     pub by_name: BTreeMap<String, Group>,
-    pub queues: Vec<Listed>,
     /// The cluster lists these groups, and the user may not read their offsets.
     pub forbidden: Vec<String>,
     /// Whether a registered broker is down, and may coordinate other groups.
@@ -64,6 +70,14 @@ pub(super) struct GroupReader<'a> {
     pub require_stable: bool,
 }
 
+/// Who is asked for the offsets of some groups, and by which request.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Recipient {
+    /// The coordinator of the groups.
+    node: i32,
+    is_share: bool,
+}
+
 /// What the metadata of an offset of the mirror's own group says about a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Note {
@@ -71,6 +85,11 @@ pub(super) enum Note {
     Created { at_ms: i64 },
     /// The copy has all that the source had at this time, and so have the groups.
     Round { began_ms: i64 },
+}
+
+/// Whether the offsets of this group are notes of a mirror, behind which no consumer lags.
+pub fn has_notes(group: &str) -> bool {
+    [OWN_GROUP, COMMITS_GROUP].contains(&group)
 }
 
 impl Groups {
@@ -82,8 +101,7 @@ impl Groups {
     }
 
     pub(super) fn unused_patterns(&self, patterns: &Patterns) -> Vec<String> {
-        let queues = self.queues.iter().map(|queue| &queue.name);
-        let names = self.by_name.keys().chain(queues).chain(&self.forbidden);
+        let names = self.by_name.keys().chain(&self.forbidden);
 
         let mut omissions = Vec::new();
         for pattern in patterns.unused(names).iter().filter(|pattern| *pattern != "*") {
@@ -122,27 +140,29 @@ impl<'a> GroupReader<'a> {
             return Err(self.step.failed(Error::Unavailable(why)));
         }
 
-        let mut by_coordinator = BTreeMap::<i32, Vec<String>>::new();
+        let mut by_coordinator = BTreeMap::<Recipient, Vec<String>>::new();
         for listed in listing.of_all_brokers().map_err(|error| self.step.failed(error))? {
-            if listed.name == OWN_GROUP || !names.selects(&listed.name) {
-                continue;
-            }
-            if listed.kind == Kind::Share {
-                found.queues.push(listed);
+            if has_notes(&listed.name) || !names.selects(&listed.name) {
                 continue;
             }
 
             let has_members = !matches!(listed.state.as_str(), "" | "Empty" | "Dead");
-            found.by_name.insert(listed.name.clone(), Group { has_members, ..Group::default() });
-            by_coordinator.entry(listed.coordinator).or_default().push(listed.name);
+            let group = Group { kind: listed.kind, has_members, commits: Commits::new() };
+            found.by_name.insert(listed.name.clone(), group);
+
+            let recipient =
+                Recipient { node: listed.coordinator, is_share: listed.kind == Kind::Share };
+            by_coordinator.entry(recipient).or_default().push(listed.name);
         }
 
-        for (node, names) in by_coordinator {
+        for (recipient, names) in by_coordinator {
             for names in names.chunks(GROUPS_PER_REQUEST) {
-                for fetched in self.fetch(node, names).await? {
-                    let name = fetched.group_id.to_string();
-                    match self.commits_of(fetched) {
-                        Ok(commits) => found.by_name.entry(name).or_default().commits = commits,
+                let fetched = self.fetch(recipient, names).await;
+                for (name, commits) in fetched.map_err(|error| self.step.failed(error))? {
+                    match commits {
+                        Ok(commits) => {
+                            found.by_name.entry(name).and_modify(|group| group.commits = commits);
+                        }
                         // A user with Describe on the cluster gets a list of all groups.
                         Err(error) if error.is(ErrorCode::GroupAuthorizationFailed) => {
                             found.by_name.remove(&name);
@@ -166,34 +186,68 @@ impl<'a> GroupReader<'a> {
             .all(|topic| topic.error_code != ErrorCode::TopicAuthorizationFailed.code()))
     }
 
+    /// The offsets of each group, by its name.
     async fn fetch(
         self,
-        node: i32,
+        Recipient { node, is_share }: Recipient,
         names: &[String],
-    ) -> Result<Vec<OffsetFetchResponseGroup>, Failed> {
-        let failed = |error| self.step.failed(error);
-        match self.admin.call(Some(node), &self.request(names)).await {
-            // Kafka before 3.0 takes one group in a request.
-            Err(Error::Call { source: CallError::Encode(_), .. }) => {}
-            response => return Ok(response.map_err(failed)?.groups),
+    ) -> Result<Vec<(String, Result<Commits, Error>)>, Error> {
+        if is_share {
+            let request = describe_request(names.iter().map(|name| Text::new(name)));
+            let groups = self.admin.call(Some(node), &request).await?.groups.into_iter();
+            return Ok(groups
+                .map(|group| (group.group_id.to_string(), self.starts_of(group)))
+                .collect());
         }
 
-        let mut groups = Vec::new();
-        for name in names.chunks(1) {
-            let response = self.admin.call(Some(node), &self.request(name)).await;
-            groups.extend(response.map_err(failed)?.groups);
-        }
-        Ok(groups)
+        let groups = match self.admin.call(Some(node), &self.request(names)).await {
+            // Kafka before 3.0 takes one group in a request.
+            Err(Error::Call { source: CallError::Encode(_), .. }) => {
+                let mut groups = Vec::new();
+                for name in names.chunks(1) {
+                    groups.extend(self.admin.call(Some(node), &self.request(name)).await?.groups);
+                }
+                groups
+            }
+            response => response?.groups,
+        };
+        Ok(groups
+            .into_iter()
+            .map(|group| (group.group_id.to_string(), self.commits_of(group)))
+            .collect())
     }
 
     /// The offsets of one group, from its coordinator.
-    pub(super) async fn read_one(self, name: &str) -> Result<Commits, Failed> {
-        let request = self.request(&[name.to_owned()]);
+    pub(super) async fn read_one(self, name: &str, kind: Kind) -> Result<Commits, Failed> {
+        let names = [name.to_owned()];
         let read = self.admin.retry(|| async {
-            let coordinator = Coordinators::Groups.find(self.admin, name).await?;
-            self.commits_of(only(self.admin.call(Some(coordinator), &request).await?.groups)?)
+            let node = Coordinators::Groups.find(self.admin, name).await?;
+            let recipient = Recipient { node, is_share: kind == Kind::Share };
+            let (_, commits) = only(self.fetch(recipient, &names).await?)?;
+            commits
         });
         read.await.map_err(|error| self.step.failed(error).of(format!("group {name}")))
+    }
+
+    fn starts_of(self, group: DescribeShareGroupOffsetsResponseGroup) -> Result<Commits, Error> {
+        let mut starts = Commits::new();
+        if group.error_code == ErrorCode::GroupIdNotFound.code() {
+            return Ok(starts);
+        }
+        check(group.error_code, group.error_message.as_ref())?;
+
+        for topic in group.topics.into_iter().filter(|topic| self.topics.selects(&topic.topic_name))
+        {
+            for partition in topic.partitions {
+                check(partition.error_code, None)?;
+                if partition.start_offset >= 0 {
+                    let start =
+                        Commit { offset: partition.start_offset, metadata: Text::default() };
+                    starts.insert((topic.topic_name.to_string(), partition.partition_index), start);
+                }
+            }
+        }
+        Ok(starts)
     }
 
     fn commits_of(self, group: OffsetFetchResponseGroup) -> Result<Commits, Error> {
@@ -265,6 +319,26 @@ pub(super) async fn commit(copy: &Admin, group: &str, commits: &Commits) -> Resu
     Ok(())
 }
 
+/// Sets the start offsets of a share group, which must have no members.
+pub(super) async fn set_starts(copy: &Admin, group: &str, starts: &Commits) -> Result<(), Failed> {
+    for starts in Vec::from_iter(starts).chunks(OFFSETS_PER_COMMIT) {
+        let offsets =
+            starts.iter().map(|((topic, index), start)| (topic.as_str(), *index, start.offset));
+        let request = alter_request(group, offsets);
+
+        // A retry comes with the next round, as in `commit`.
+        let altered = async {
+            let coordinator = Coordinators::Groups.find(copy, group).await?;
+            let response = copy.change(Some(coordinator), &request).await?;
+            check(response.error_code, response.error_message.as_ref())?;
+            let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+            partitions.try_for_each(|partition| check(partition.error_code, None))
+        };
+        altered.await.map_err(|error| Step::Commit.failed(error).of(format!("group {group}")))?;
+    }
+    Ok(())
+}
+
 pub(super) fn ahead_of_source(names: &str) -> String {
     format!(
         "these groups are further here than at the source, where they may have been reset: \
@@ -276,7 +350,7 @@ pub(super) fn ahead_of_source(names: &str) -> String {
 /// The offsets of the mirror's own group. Each topic has one in partition 0, and a promoted topic
 /// in all partitions.
 pub(super) async fn own_commits(copy: &Admin) -> Result<Commits, Failed> {
-    GroupReader::of_copy(copy, &Patterns::all()).read_one(OWN_GROUP).await
+    GroupReader::of_copy(copy, &Patterns::all()).read_one(OWN_GROUP, Kind::Classic).await
 }
 
 impl Note {

@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use super::findings::{Finding, Moment, Survey};
 use super::following::{self, Differences};
+use super::group_options::GroupOptions;
 use super::groups::{self, Commits, GroupReader};
 use super::layout::{Layout, Place, Topics};
 use super::position::{self, Located};
@@ -209,6 +210,11 @@ impl Promotion {
         promotion.findings = survey.findings(&settings.groups, Moment::AfterLastRound, None).await;
         promotion.findings.extend(of_options);
 
+        let follow =
+            || async { GroupOptions::default().follow(clusters, settings, &round.groups).await };
+        let uncopied = retry(&clusters.copy, follow).await?;
+        promotion.findings.extend(uncopied.into_iter().map(Finding::differs));
+
         promotion.groups = groups;
         promotion.deleted = round.layout.deleted().cloned().collect();
         promotion.ends.extend(idle_ends);
@@ -394,7 +400,7 @@ async fn check_unlisted_groups(
         if group.commits.is_empty() || round.groups.contains_key(&name) {
             continue;
         }
-        match of_source.read_one(&name).await {
+        match of_source.read_one(&name, group.kind).await {
             Err(failed) if !failed.error.is(ErrorCode::GroupAuthorizationFailed) => {
                 return Err(failed);
             }

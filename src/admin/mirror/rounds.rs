@@ -22,6 +22,7 @@ use super::trouble::{Failed, Step, Stop, Trouble};
 use super::{Clusters, Settings};
 use crate::client::fetch::LATEST;
 use crate::client::offsets::Isolation;
+use crate::groups::Kind;
 use crate::offsets::Offsets;
 use crate::protocol::error::ErrorCode;
 use crate::{Admin, Error};
@@ -30,7 +31,8 @@ use crate::{Admin, Error};
 pub(super) const TROUBLE_PATIENCE: Duration = Duration::from_secs(20);
 
 /// A coordinator answers so if the group has members, or is of a type without such offsets.
-const GROUP_IN_USE: [ErrorCode; 5] = [
+const GROUP_IN_USE: [ErrorCode; 6] = [
+    ErrorCode::NonEmptyGroup,
     ErrorCode::UnknownMemberId,
     ErrorCode::IllegalGeneration,
     ErrorCode::RebalanceInProgress,
@@ -175,9 +177,16 @@ impl Round {
                 // A list lacks the groups whose coordinator moves.
                 let current = match listed {
                     Some(group) => group.commits,
-                    None => reader.read_one(name).await?,
+                    None => reader.read_one(name, original.kind).await?,
                 };
-                groups::commit(copy, name, &forward(&original.commits, &current, purpose)).await?;
+                if original.kind == Kind::Share {
+                    // The starts do not expire, and setting one again would forget the jobs done here.
+                    let starts = forward(&original.commits, &current, Purpose::Ordinary);
+                    groups::set_starts(copy, name, &starts).await?;
+                } else {
+                    groups::commit(copy, name, &forward(&original.commits, &current, purpose))
+                        .await?;
+                }
                 Ok::<Commits, Failed>(current)
             };
             let list = match committed.await {

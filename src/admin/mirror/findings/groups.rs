@@ -3,22 +3,16 @@
 use std::collections::BTreeMap;
 
 use super::{Finding, Moment, Survey};
-use crate::client::fetch::EARLIEST;
-use crate::client::group::share_offsets::{ShareOffsets, describe_request, read_offsets};
-use crate::client::offsets::Isolation;
 use crate::coordinators::Coordinators;
-use crate::groups::Listed;
-use crate::mirror::groups::{self, Group, GroupReader, Groups};
+use crate::mirror::groups::{self, Commits, Group, GroupReader};
 use crate::mirror::rounds::Ends;
 use crate::mirror::trouble::{Failed, Step};
-use crate::mirror::{Clusters, Patterns, requests};
+use crate::mirror::{Clusters, Patterns};
 use crate::offsets::Offsets;
 use crate::protocol::error::ErrorCode;
-use crate::protocol::wire::Text;
 use crate::security::acl::{AclFilter, ResourceType};
-use crate::types::shell;
 use crate::words::examples;
-use crate::{Admin, Error, acls, only};
+use crate::{Admin, Error, acls};
 
 /// How a group of the copy stands to its namesake at the source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,12 +39,11 @@ pub(super) async fn compare(
     let here = reader.read(&all).await?;
     let there =
         GroupReader { admin: source, step: Step::ReadSourceGroups, ..reader }.read(&all).await?;
-    let starts = if there.queues.is_empty() { Offsets::new() } else { read_starts(survey).await };
     let ends = Ends::read(source, &survey.layout).await.offsets;
 
     let mut by_standing = BTreeMap::<Standing, Vec<&str>>::new();
-    let no_group = Group::default();
     for (name, original) in &there.by_name {
+        let no_group = Group { kind: original.kind, has_members: false, commits: Commits::new() };
         let own = here.by_name.get(name).unwrap_or(&no_group);
         if let Some(standing) = Standing::of(original, own, &ends, copied.selects(name), moment) {
             by_standing.entry(standing).or_default().push(name);
@@ -74,19 +67,6 @@ pub(super) async fn compare(
              Describe on __consumer_offsets lets the user see whether it has any"
                 .to_owned(),
         ));
-    }
-
-    for queue in &there.queues {
-        match compare_queue(survey.clusters, queue, &here, &starts, &ends).await {
-            Ok(Some(finding)) if !copied.selects(&queue.name) => {
-                findings.push(Finding::differs(finding.text))
-            }
-            Ok(finding) => findings.extend(finding),
-            Err(failed) if copied.selects(&queue.name) => findings.push(Finding::loses(format!(
-                "a share group may have waiting jobs, which it would skip here: {failed}"
-            ))),
-            Err(failed) => findings.push(Finding::unchecked(format!("queue {failed}"))),
-        }
     }
     Ok(findings)
 }
@@ -178,87 +158,12 @@ impl Standing {
     }
 }
 
-/// Of the source's logs.
-async fn read_starts(survey: &Survey<'_>) -> Offsets {
-    let places = survey.layout.source_places();
-    let all = Isolation::ReadUncommitted;
-    let starts =
-        requests::offsets(&survey.clusters.source, Step::ReadSource, &places, EARLIEST, all).await;
-
-    let known = places.iter().zip(starts).filter_map(|(place, start)| Some((place, start.ok()?)));
-    known.map(|(place, start)| (place.id(), start)).collect()
-}
-
-/// No round copies the state of a share group.
-async fn compare_queue(
-    clusters: &Clusters,
-    queue: &Listed,
-    here: &Groups,
-    starts: &Offsets,
-    ends: &Offsets,
-) -> Result<Option<Finding>, Failed> {
-    let name = &queue.name;
-    let original = share_offsets(&clusters.source, Step::ReadSourceGroups, queue).await?;
-    let own = match here.queues.iter().find(|own| own.name == *name) {
-        Some(own) => share_offsets(&clusters.copy, Step::ReadCopyGroups, own).await?,
-        None => ShareOffsets::new(),
-    };
-
-    let mut has_waiting_jobs = false;
-    let mut is_further_here = false;
-    let mut seeks = Vec::new();
-    for (id @ (topic, index), progress) in &original {
-        let partition = (topic.to_string(), *index);
-        let Some((start, end)) = progress.start_offset.zip(ends.get(&partition)) else { continue };
-
-        // The jobs that the source has deleted wait no more.
-        let log_start = starts.get(&partition).copied().unwrap_or(0);
-        let start = start.max(log_start);
-        let own_start = own.get(id).and_then(|own| own.start_offset).map(|own| own.max(log_start));
-        let is_waiting = start < *end && progress.lag != Some(0);
-
-        // Workers may have moved here already, and a seek would give them their jobs again.
-        is_further_here |= is_waiting && own_start > Some(start);
-        if own_start.is_none_or(|own| is_waiting && own < start) {
-            has_waiting_jobs |= is_waiting;
-            let group = shell::word(name);
-            let partition = shell::flag("-t", &format!("{topic}:{index}"));
-            seeks.push(format!("`ottla group seek {group} --share {partition} --to {start}`"));
-        }
-    }
-
-    let seeks = examples(seeks);
-    Ok(match (has_waiting_jobs, seeks.is_empty()) {
-        (true, _) => Some(Finding::loses(format!(
-            "the share group {name} has waiting jobs at the source, and would not begin with them \
-             here. Let its workers finish them there, or run {seeks}"
-        ))),
-        (false, false) => Some(Finding::differs(format!(
-            "the share group {name} is not copied. By default it skips the jobs that come before \
-             its first worker here, so run {seeks}"
-        ))),
-        (false, true) => is_further_here.then(|| {
-            Finding::differs(format!(
-                "the share group {name} is further here than at the source, where jobs still wait. \
-                 Unless its workers have done them here, set it back with `ottla group seek --share`"
-            ))
-        }),
-    })
-}
-
-async fn share_offsets(admin: &Admin, step: Step, queue: &Listed) -> Result<ShareOffsets, Failed> {
-    let request = describe_request([Text::new(&queue.name)]);
-    let read = async {
-        let group = only(admin.ask(Some(queue.coordinator), &request).await?.groups)?;
-        Ok::<_, Error>(read_offsets(&group)?)
-    };
-    read.await.map_err(|error| step.failed(error).of(&queue.name))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::groups::Kind;
     use crate::mirror::groups::Commit;
+    use crate::protocol::wire::Text;
 
     #[test]
     fn a_group_that_only_waits_for_the_next_round_is_no_finding() {
@@ -270,7 +175,7 @@ mod tests {
         let group = |offset: Option<i64>, has_members| {
             let commit =
                 offset.map(|offset| (id.clone(), Commit { offset, metadata: Text::default() }));
-            Group { has_members, commits: commit.into_iter().collect() }
+            Group { kind: Kind::Classic, has_members, commits: commit.into_iter().collect() }
         };
 
         for (there, here, has_members, is_copied, moment, expected) in [

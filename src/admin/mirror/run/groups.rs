@@ -11,6 +11,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use super::{Event, Job, Mirror, Warnings};
+use crate::mirror::group_options::GroupOptions;
 use crate::mirror::groups;
 use crate::mirror::layout::{Link, Place};
 use crate::mirror::rounds::{Purpose, Round, Stability, TROUBLE_PATIENCE, not_yet};
@@ -32,6 +33,8 @@ pub(super) struct RoundMaker<'a> {
     left_out: BTreeSet<String>,
     /// The groups that the last round has found ahead of the source.
     ahead: Vec<String>,
+    group_options: GroupOptions,
+    uncopied_options: Warnings,
     omissions: Warnings,
     resets: Warnings,
 }
@@ -76,6 +79,8 @@ impl<'a> RoundMaker<'a> {
             held_up: BTreeMap::new(),
             left_out: BTreeSet::new(),
             ahead: Vec::new(),
+            group_options: GroupOptions::default(),
+            uncopied_options: Warnings::default(),
             omissions: Warnings::default(),
             resets: Warnings::default(),
         }
@@ -105,6 +110,9 @@ impl<'a> RoundMaker<'a> {
         let begun = Round::begin(clusters, settings, purpose).await;
         let mut round = begun.inspect_err(|_| self.held_up.clear())?;
         self.omissions.report(self.mirror, round.omissions.iter().cloned().collect());
+
+        let uncopied = self.group_options.follow(clusters, settings, &round.groups).await?;
+        self.uncopied_options.report(self.mirror, uncopied.into_iter().collect());
 
         let mut left_out = self.wait_for_copy(&mut round).await?;
         let is_whole = left_out.is_empty();

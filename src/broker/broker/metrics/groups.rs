@@ -13,7 +13,7 @@ use super::replicas::Replica;
 use super::uncommitted::{Assignment, Uncommitted};
 use super::{Gathered, History};
 use crate::admin::groups::lag::Rule;
-use crate::admin::mirror::groups::OWN_GROUP;
+use crate::admin::mirror::groups::has_notes;
 use crate::broker::Broker;
 use crate::coordinator::group::{Group, Groups};
 use crate::coordinator::share::ShareKey;
@@ -242,8 +242,7 @@ fn commits_of(
     image: &MetadataImage,
 ) -> BTreeMap<TopicId, Commits> {
     let mut topics = BTreeMap::<TopicId, Commits>::new();
-    // The offsets of the mirror's own group are notes, and no consumer lags behind them.
-    if group.id == OWN_GROUP {
+    if has_notes(&group.id) {
         return topics;
     }
 
