@@ -6,6 +6,7 @@ import batches
 import brokers
 from clusters import ask
 from commands import ottla
+from mirror import topics
 from mirrors import Mirror
 
 from . import builds
@@ -36,6 +37,28 @@ def test_a_mirror_that_the_release_began_goes_on_and_is_promoted_without_a_quest
 
     assert [row["outcome"] for row in mirror.rows("promote", "orders")] == ["promoted", "offsets copied"]
     assert ottla(released, "consume", "orders", "-g", "billing", "-e").stdout == "b\nc\n"
+
+
+def test_a_transaction_that_the_release_has_begun_to_copy_is_whole_after_a_failover(keep, tmp_path):
+    source = keep(brokers.Ottla(tmp_path / "source", builds.OPTIONS, builds.RELEASED)).start()
+    target = keep(brokers.Ottla(tmp_path / "target", builds.OPTIONS)).start()
+    topics.create(source, "orders", partitions=2)
+    payer = topics.transactional(source, "payer")
+    payer.begin_transaction()
+    topics.send(payer, "orders", [1])
+
+    mirror = keep(Mirror(tmp_path, source.address, target.address))
+    start_with_release(mirror)
+    topics.wait_until_copied(mirror, source, target, "orders")
+    mirror.stop()
+
+    topics.send(payer, "orders", [2], partition=1)
+    payer.commit_transaction()
+    mirror.start("orders").wait_until("both commits", lambda: topics.offsets(target, "orders") == [2, 2])
+    source.kill()
+
+    mirror.ask("failover", "orders", "--yes")
+    assert topics.numbers(topics.records(target, "orders")) == [1, 2]
 
 
 def test_a_mirror_goes_on_after_a_rollback_and_still_refuses_producers(keep, tmp_path):

@@ -1,4 +1,4 @@
-//! Watches both clusters of a mirror from inside, and holds them to MI1 to MI7.
+//! Watches both clusters of a mirror from inside, and holds them to MI1 to MI9.
 //!
 //! `logs` reads each batch from the disk of its leader, and `appends` compares those of the copy
 //! with those of the source. The mirror's own code is asked for nothing but what it tells the
@@ -20,9 +20,10 @@ use ottla::types::{TopicId, TopicIdPartition};
 
 use self::appends::{Append, CopyState, Listed, continues};
 use self::logs::{Partition, Replica, records};
+use self::transactions::{Part, TransactionBatch};
 use crate::check::Invariant::{
-    AcknowledgedNeverLost, MirrorDestroysNothing, MirroredIdsApart, OffsetsFollowRecords,
-    OnlyMirrorAppends, PromotionIsWhole,
+    AcknowledgedNeverLost, FailoverTearsNothing, MirrorDestroysNothing, MirroredIdsApart,
+    OffsetsFollowRecords, OnlyMirrorAppends, PromotionIsWhole,
 };
 use crate::check::state::StateChecker;
 use crate::check::{Invariant, Violation};
@@ -32,6 +33,7 @@ use crate::world::{World, node_of};
 
 mod appends;
 mod logs;
+pub mod transactions;
 
 /// The keys of the producers at the copy begin so.
 pub const OWN_KEY: &str = "own";
@@ -40,11 +42,13 @@ const COMMIT_MARK: &str = "commit-";
 const GROUP_TOPIC: &str = "__consumer_offsets";
 
 /// What should come about in some run of a batch.
-const REACHED: [&str; 9] = [
+const REACHED: [&str; 11] = [
     "mirror: batch copied",
     "mirror: gap filled",
     "mirror: offset copied",
     "mirror: transaction listed as aborted",
+    "mirror: transaction left out whole",
+    "mirror: start of a queue copied",
     "mirror: loss accepted",
     "mirror: source lost records",
     "mirror: promoted",
@@ -90,6 +94,12 @@ struct State {
     mirrored_ids: BTreeSet<i64>,
     /// What the source had before each commit of an offset, by the number in its metadata.
     commits: Vec<Ends>,
+    /// The transactions of the source whose producers have asked for the commit.
+    transactions: Vec<Vec<Part>>,
+    /// The highest start that a worker has asked the source to give its queue.
+    queue_starts: BTreeMap<PartitionId, i64>,
+    /// A failover has said that it may tear transactions.
+    has_doubt: bool,
     /// What the source had before the last check of a promotion.
     due: Ends,
     /// A promotion or a failover has succeeded, so no more mirrored batches may be committed.
@@ -235,6 +245,65 @@ impl MirrorChecker {
         format!("{COMMIT_MARK}{:06}", state.commits.len() - 1)
     }
 
+    /// A producer of the source is about to ask for the commit of these batches.
+    pub fn on_commit_requested(&self, batches: &[TransactionBatch]) {
+        let mut state = self.state();
+        let binding = self.source_ends(&state);
+        let part = |batch: &TransactionBatch| {
+            let (topic, index) = &batch.partition;
+            let source = (state.source_image.topic(topic)?.id, *index);
+            let partition = state.partitions.get(&source)?;
+
+            // The topic may have been created again since the batch was written.
+            let has_batch = binding.get(&source).is_some_and(|end| *end > batch.offset);
+            has_batch.then(|| Part {
+                source,
+                batch: batch.clone(),
+                elected_at: partition.elected_at,
+            })
+        };
+        let parts = batches.iter().filter_map(part).collect();
+        state.transactions.push(parts);
+    }
+
+    /// A worker of the source is about to move the start of its queue.
+    pub fn on_jobs_done(&self, partition: PartitionId, start: i64) {
+        let mut state = self.state();
+        let highest = state.queue_starts.entry(partition).or_default();
+        *highest = start.max(*highest);
+    }
+
+    /// After a cut-over, the queue of the copy begins at `start`.
+    pub fn on_queue_start(&self, partition: &PartitionId, start: i64) {
+        let mut state = self.state();
+        state.count("mirror: start of a queue copied");
+        let done = state.queue_starts.get(partition).copied().unwrap_or(0);
+        drop(state);
+
+        if start > done {
+            let evidence = format!("the queue skips the jobs {:?} of {partition:?}", done..start);
+            Violation::new(OffsetsFollowRecords, evidence).raise();
+        }
+    }
+
+    /// A failover has said that it may tear transactions. The loss of the source is no cause for that.
+    pub fn on_doubt(&self, why: &str, has_cause: bool) {
+        let mut state = self.state();
+        state.has_doubt = true;
+
+        // Before the first round only a commit of records leaves a note. Without any, the command
+        // suspects an older mirror.
+        let has_commit = state.partitions.iter().any(|((topic, _), partition)| {
+            state.origins.contains_key(topic) && transactions::commits_records(partition)
+        });
+        drop(state);
+
+        if has_commit && !has_cause {
+            Violation::new(FailoverTearsNothing, format!("it doubts without a cause: {why}"))
+                .raise();
+        }
+    }
+
     /// A producer at the copy has got the offset of a batch whose first record has this value.
     pub fn on_acknowledged(&self, (topic, index): &PartitionId, offset: i64, value: &Bytes) {
         let mut state = self.state();
@@ -283,7 +352,10 @@ impl MirrorChecker {
         state.is_over = true;
         state.count(if is_whole { "mirror: promoted" } else { "mirror: failed over" });
 
-        let verdict = state.check_cut_over(is_whole);
+        let mut verdict = state.check_cut_over(is_whole);
+        if !state.has_doubt {
+            verdict = verdict.and_then(|()| state.check_transactions());
+        }
         drop(state);
         verdict.unwrap_or_else(|violation| violation.raise());
     }

@@ -79,6 +79,9 @@
 //! - Nor does that end bind them if the source has lost committed records, or the whole topic.
 //! - The copy follows a deletion that the source's next leader may never hear of. `verify` then
 //!   rightly reports records that only the source has.
+//! - MI9 does not bind a transaction in those partitions, or in one that has got another leader
+//!   since the commit: the deposed leader may go on answering without the marker.
+//! - Nor does MI9 bind a batch that the source may have deleted or compacted before it was copied.
 //! - MI6 and MI7 do not bind a topic that the mirror has told the operator it goes on without.
 //!
 //! Four things are no excuses, because Kafka's protocol specifies them:

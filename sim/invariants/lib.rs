@@ -299,6 +299,8 @@ invariants! {
         "a promotion or failover leaves no mirrored transaction open, and a promotion no record behind",
     MirrorCatchesUp "MI8"
         "once healed, a copy reaches the source's end, rounds end, and an idle source is promoted",
+    FailoverTearsNothing "MI9"
+        "after a failover, each transaction is committed in all partitions or in none, unless the command has doubts with a cause",
     DrillsSucceed "I73"
         "one event in a healthy cluster has the documented outcome, in time",
     FilesReplacedAtomically "I74"

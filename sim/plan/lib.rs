@@ -546,7 +546,8 @@ impl Plan {
     /// Whether the cluster begins with the feature levels of the newest Kafka. If not, it begins with those of
     /// 4.1, as one that was upgraded.
     pub fn has_newest_features(&self) -> bool {
-        self.streams.is_some() || self.queue.is_some()
+        let mirrors_queue = self.mirror.as_ref().is_some_and(mirror::MirrorPlan::has_queue);
+        self.streams.is_some() || self.queue.is_some() || mirrors_queue
     }
 
     /// Whether the nodes, the store and the network work throughout.

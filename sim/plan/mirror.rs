@@ -17,6 +17,9 @@ use crate::world::Kill;
 /// The topics have this option only if their tombstones may go within a run.
 pub const TOMBSTONE_TIME: &str = "delete.retention.ms";
 
+/// With this `bytes_max`, a mirror can hold all records of a run.
+pub const AMPLE_BYTES: u32 = 1 << 20;
+
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MirrorPlan {
     pub source_nodes: usize,
@@ -51,6 +54,9 @@ pub struct WriterPlan {
     pub kind: WriterKind,
     /// It writes to the last topic, and then commits a group's offset in the first one.
     pub commits_offsets: bool,
+    /// It also moves the start of a share group to that offset.
+    #[serde(default)]
+    pub works_on_queue: bool,
     /// The longest pause between two steps, and also before the end of a transaction.
     pub pause_ms: u64,
 }
@@ -123,6 +129,18 @@ impl MirrorPlan {
         if node < self.source_nodes { Side::Source } else { Side::Copy }
     }
 
+    pub fn has_queue(&self) -> bool {
+        self.writers.iter().any(|writer| writer.works_on_queue)
+    }
+
+    /// Whether anything but the source's faults may keep the mirror from appending whole transactions:
+    /// a fault of another host, a second mirror, or little memory.
+    pub fn may_interrupt_commits(&self) -> bool {
+        self.faults.iter().any(|fault| fault.host >= self.source_nodes)
+            || self.starts_ms.len() > 1
+            || self.bytes_max < AMPLE_BYTES
+    }
+
     /// Counts the faults that begin before `now`.
     pub fn struck(&self, now: Duration) -> BTreeMap<Class, u64> {
         let mut counts = BTreeMap::new();
@@ -162,7 +180,9 @@ impl Plan {
             ("default.replication.factor", replicas),
             ("offsets.topic.replication.factor", replicas),
             ("transaction.state.log.replication.factor", replicas),
+            ("share.coordinator.state.topic.replication.factor", replicas),
             ("min.insync.replicas", replicas.min(2)),
+            ("share.coordinator.state.topic.min.isr", replicas.min(2)),
             ("transaction.state.log.min.isr", replicas.min(2)),
         ] {
             plan.options.insert(name.to_owned(), value.to_string());

@@ -31,7 +31,7 @@ const REQUEST_TIMEOUT_MS: u64 = 3000;
 const CLIENT_HARDWARE: Hardware = Hardware { drift_ppm: 0, wall_offset_ms: 0, disk_bytes: 1 << 20 };
 
 /// All that the mirror and its commands may ask the source.
-const READS: [ApiKey; 10] = [
+const READS: [ApiKey; 12] = [
     ApiKey::ApiVersions,
     ApiKey::Metadata,
     ApiKey::DescribeCluster,
@@ -42,6 +42,8 @@ const READS: [ApiKey; 10] = [
     ApiKey::OffsetFetch,
     ApiKey::DescribeAcls,
     ApiKey::DescribeShareGroupOffsets,
+    ApiKey::ListConfigResources,
+    ApiKey::ListTransactions,
 ];
 
 /// What all hosts of the run share.

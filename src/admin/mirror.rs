@@ -18,6 +18,9 @@
 //!   commit is stable in the copy, except in topics that `run` has reported as left out.
 //! - MI7. After a promotion or a failover has succeeded, no mirrored transaction is open. After a
 //!   promotion, the copy has all that the source had at the last check.
+//! - MI8. When the faults have ended, the copy reaches the end of its source, or the mirror says why not.
+//! - MI9. After a failover, each transaction is committed in all mirrored partitions or in none,
+//!   unless the command has said that it cannot vouch for that.
 //!
 //! # The way through the files
 //!
@@ -25,9 +28,12 @@
 //!    keeps their options like those of the source, by the rules of `translation`.
 //! 2. For each leader at the source, a `copier` finds the `position` of its partitions, fetches,
 //!    and appends. `batches` decides what may be appended, and `requests` has the calls.
-//! 3. `rounds` copies the offsets of `groups`. `run` drives all these.
-//! 4. `status`, `verify` and `promotion` are the commands that end. They print `findings`.
-//! 5. `trouble` has the reasons why a partition is not copied.
+//! 3. `held` keeps each commit back until its transaction is whole, and `commit_notes` lets a
+//!    failover check that.
+//! 4. `rounds` copies the offsets of `groups`, and `group_options` their options. `run` drives all
+//!    these.
+//! 5. `status`, `verify` and `promotion` are the commands that end. They print `findings`.
+//! 6. `trouble` has the reasons why a partition is not copied.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,12 +45,14 @@ use crate::env::Env;
 use crate::{Admin, Limits};
 
 mod batches;
+pub mod commit_notes;
 mod copier;
 mod creation;
 pub mod findings;
 pub mod following;
 mod group_options;
 pub mod groups;
+mod held;
 mod layout;
 mod position;
 pub mod promotion;
@@ -76,7 +84,8 @@ pub struct Settings {
     pub bytes_per_second_max: Option<u64>,
     /// Whether to go on behind records that the source has deleted before they were copied.
     pub accepts_loss: bool,
-    /// Of all fetches that are in flight together. The mirror's memory is a few times that.
+    /// Of all fetches that are in flight together. The mirror's memory is a few times that, and
+    /// eight times more while commits wait.
     pub fetch_bytes_max: u32,
     /// Between two rounds, and between two looks at the topics.
     pub round_interval: Duration,

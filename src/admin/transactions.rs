@@ -1,18 +1,19 @@
 //! Lists, describes and aborts the transactions that coordinators know.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::Serialize;
 
 use super::coordinators::{Coordinators, Listing};
-use super::{Admin, Error, check, only};
+use super::{Admin, Error, Limits, check, only};
 use crate::protocol::messages::describe_transactions_request::DescribeTransactionsRequest;
 use crate::protocol::messages::describe_transactions_response::TransactionState;
 use crate::protocol::messages::init_producer_id_request::InitProducerIdRequest;
 use crate::protocol::messages::list_transactions_request::ListTransactionsRequest;
 use crate::protocol::messages::list_transactions_response::ListTransactionsResponse;
 use crate::protocol::wire::Text;
+use crate::types::ProducerId;
 use crate::types::cold::{ColdCollect, ColdSort};
 
 pub mod hanging;
@@ -85,6 +86,36 @@ pub async fn list(admin: &Admin, older_than: Option<Duration>) -> Result<Listing
     let mut listing = COORDINATORS.list(admin, &request, read_list).await?;
     listing.items.cold_sort_by(|one, other| one.transactional_id.cmp(&other.transactional_id));
     Ok(listing)
+}
+
+/// What the coordinators have said of some producers.
+pub(crate) struct CommitStates {
+    /// Each commit of these producers has all its markers.
+    pub marked: BTreeSet<ProducerId>,
+    /// Whether all brokers have answered, and some producer is in no answer. A user gets only the
+    /// transactional ids that it may describe.
+    pub has_hidden: bool,
+}
+
+/// Asks once. A producer for which it gets no answer is not among the marked ones.
+pub(crate) async fn commit_states(admin: &Admin, producers: &BTreeSet<ProducerId>) -> CommitStates {
+    let request = ListTransactionsRequest {
+        producer_id_filters: producers.iter().map(|producer| producer.0).collect(),
+        ..ListTransactionsRequest::default()
+    };
+    let once = Admin { limits: Limits { retry: Duration::ZERO, ..admin.limits }, ..admin.clone() };
+    let listing = COORDINATORS.list(&once, &request, read_list).await;
+    let is_complete = listing.as_ref().is_ok_and(|listing| listing.warnings().is_empty());
+    let listed = listing.map(|listing| listing.items).unwrap_or_default();
+
+    // A deposed coordinator may list a producer, too, and does not know of its last commit.
+    let id_of = |listed: &Listed| ProducerId(listed.producer_id);
+    let mut marked: BTreeSet<ProducerId> = listed.iter().map(id_of).collect();
+    let has_hidden = is_complete && !marked.is_superset(producers);
+    for due in listed.iter().filter(|listed| listed.state == "PrepareCommit") {
+        marked.remove(&id_of(due));
+    }
+    CommitStates { marked, has_hidden }
 }
 
 fn read_list(coordinator: i32, response: ListTransactionsResponse) -> Result<Vec<Listed>, Error> {

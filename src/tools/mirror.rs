@@ -1,6 +1,7 @@
 //! `ottla mirror`: copies topics and groups from another cluster, and keeps every offset.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -17,7 +18,9 @@ use serde::Serialize;
 use super::client_properties::{self, SERVERS};
 use super::escape::visible;
 use super::failure::Failure;
-use super::refusal::{self, CHECK_FAILED, CONFLICT, NO_ANSWER, NOT_ALLOWED, NOT_FOUND, OrFail};
+use super::refusal::{
+    self, CHECK_FAILED, CONFLICT, NO_ANSWER, NOT_ALLOWED, NOT_FOUND, OrFail, PARTLY_DONE,
+};
 use super::session::{self, Flags, Session};
 use super::table::Printer;
 use super::{output, profile, progress};
@@ -69,7 +72,8 @@ const FAILOVER_EXAMPLES: &str = "\
 Examples:
   ottla mirror failover '*' --yes
 
-Records that were not copied yet are missing afterwards. The aborted transactions are listed.";
+Records that were not copied yet are missing afterwards. The aborted transactions are listed.
+The exit code is 7 if the mirror was interrupted or far behind, so that a transaction may be torn.";
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = EXAMPLES)]
@@ -339,9 +343,23 @@ async fn fail_over(mut session: Session, names: Patterns, yes: bool) -> Result<(
     );
     session.confirm(&question, yes)?;
 
-    let ended = selection.fail_over(&session.admin, &list_aborted(session.output.json)).await;
+    // The warning comes at once, because a command that is repeated no longer sees its cause.
+    let has_doubt = AtomicBool::new(false);
+    let on_doubt = |why: &str| {
+        output::warn(&format!("transactions may be torn: {why}"));
+        has_doubt.store(true, Ordering::Relaxed);
+    };
+    let on_abort = list_aborted(session.output.json);
+    let ended = selection.fail_over(&session.admin, &on_abort, &on_doubt).await;
     ended.map_err(failed("the failover is not complete, so repeat it"))?;
-    session.output.rows(&["kind", "name", "outcome"], &topic_rows(&selection))
+    session.output.rows(&["kind", "name", "outcome"], &topic_rows(&selection))?;
+
+    if !has_doubt.into_inner() {
+        return Ok(());
+    }
+    let line = "the topics have failed over, but their last transactions may be committed in some \
+                partitions and not in others. Check those before the programs go on";
+    Err(Failure::Request { code: PARTLY_DONE, line: line.to_owned() })
 }
 
 /// A failover does not wait long for this, because the cluster may be in trouble, too.

@@ -10,8 +10,8 @@ use crate::plan::Plan;
 use crate::plan::clients::TopicPlan;
 use crate::plan::fault::Class;
 use crate::plan::mirror::{
-    Change, Command, Cutover, Harm, HostFault, MirrorPlan, PlannedChange, Side, TOMBSTONE_TIME,
-    WriterKind, WriterPlan,
+    AMPLE_BYTES, Change, Command, Cutover, Harm, HostFault, MirrorPlan, PlannedChange, Side,
+    TOMBSTONE_TIME, WriterKind, WriterPlan,
 };
 use crate::prng::{Prng, Subsystem};
 use crate::world::Kill;
@@ -25,15 +25,18 @@ const WARM_MS: u64 = 2000;
 const WITH_LOSS: f64 = 0.25;
 /// All mirrors are away for seconds in this share of the plans.
 const WITH_OUTAGE: f64 = 0.3;
+/// The whole source is lost, and the operator fails over, in this share of the plans.
+const WITH_DISASTER: f64 = 0.3;
 
 /// With these the cleaner has work within a run.
-const OPTIONS: [(&str, &str); 7] = [
+const OPTIONS: [(&str, &str); 8] = [
     ("log.cleaner.enable", "true"),
     ("log.cleaner.backoff.ms", "500"),
     ("log.cleaner.min.cleanable.ratio", "0.01"),
     ("log.roll.ms", "1500"),
     ("log.flush.offset.checkpoint.interval.ms", "1000"),
     ("offsets.topic.num.partitions", "2"),
+    ("share.coordinator.state.topic.num.partitions", "1"),
     ("transaction.state.log.num.partitions", "1"),
 ];
 
@@ -69,7 +72,7 @@ impl Plan {
             source_nodes,
             starts_ms: starts.collect(),
             accepts_loss: prng.happens(0.5),
-            bytes_max: *prng.pick(&[200, 2000, 1 << 20]),
+            bytes_max: *prng.pick(&[200, 2000, AMPLE_BYTES]),
             bytes_per_second: *prng.pick(&[None, None, Some(2000)]),
             distance_ms: *prng.pick(&[0, 10, 60, 120]),
             writers: writers(prng),
@@ -79,7 +82,9 @@ impl Plan {
             faults: Vec::new(),
         };
         plan.draw_host_faults(&mut mirror, prng);
-        if prng.happens(0.5) {
+        if prng.happens(WITH_DISASTER) {
+            draw_disaster(&mut mirror, prng);
+        } else if prng.happens(0.5) {
             plan.draw_cutover(&mut mirror, prng);
         }
         if prng.happens(WITH_LOSS) {
@@ -167,6 +172,31 @@ impl Plan {
     }
 }
 
+/// The nodes of the source die together or one by one, in the middle of the writers' work.
+fn draw_disaster(mirror: &mut MirrorPlan, prng: &mut Prng) {
+    if prng.happens(0.5) {
+        mirror.faults.retain(|fault| fault.host < mirror.source_nodes);
+        mirror.starts_ms = vec![0];
+        mirror.bytes_max = AMPLE_BYTES;
+    }
+    for writer in mirror.writers.iter_mut().filter(|writer| writer.side == Side::Source) {
+        writer.pause_ms = *prng.pick(&[20, 60, 200]);
+    }
+    // The limit would keep the mirror behind writers that are so busy.
+    mirror.bytes_per_second = None;
+
+    let lost_ms = prng.between(WARM_MS..LASTS_MS - 3000);
+    let spread_ms = *prng.pick(&[1, 50, 1000]);
+    for host in 0..mirror.source_nodes {
+        let at_ms = lost_ms + prng.between(0..spread_ms);
+        let harm = *prng.pick(&[Harm::Kill(Kill::Process), Harm::CutFromAll]);
+        mirror.faults.push(HostFault { at_ms, host, for_ms: LASTS_MS, harm });
+    }
+
+    let at_ms = lost_ms + prng.between(0..2000);
+    mirror.cutover = Some(Cutover { at_ms, command: Command::Failover });
+}
+
 fn owned(options: &[(&str, &str)]) -> BTreeMap<String, String> {
     options.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect()
 }
@@ -194,6 +224,7 @@ fn writers(prng: &mut Prng) -> Vec<WriterPlan> {
         side,
         kind: *prng.pick(kinds),
         commits_offsets,
+        works_on_queue: commits_offsets && prng.happens(0.5),
         pause_ms: *prng.pick(&[200, 600]),
     };
     vec![

@@ -92,7 +92,16 @@ impl Scene {
             // It then refuses with the name of the topic, and the operator leaves that one out.
             settings.topics.0.retain(|topic| !self.checker.was_promoted_empty(topic));
             let copy = Admin::new(&self.client(env, Side::Copy, &[]));
-            Selection::read(&copy, &settings.topics).await?.fail_over(&copy, &on_abort).await?;
+            let has_cause = self.planned.may_interrupt_commits()
+                || self.world.now().as_millis() as u64 >= self.plan.lasts_ms;
+            let on_doubt = |why: &str| {
+                self.world.record("operator", format!("Failover doubts: {why}"));
+                self.checker.on_doubt(why, has_cause);
+            };
+            Selection::read(&copy, &settings.topics)
+                .await?
+                .fail_over(&copy, &on_abort, &on_doubt)
+                .await?;
             return Ok(false);
         }
 

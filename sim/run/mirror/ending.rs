@@ -8,23 +8,27 @@
 //!
 //! The operator's command may have taken effect before. Then only the last step is left.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla::admin::cluster::PartitionId;
 use ottla::admin::coordinators::Coordinators;
 use ottla::admin::mirror::status;
 use ottla::admin::mirror::verify::{Verified, verify};
 use ottla::admin::{Admin, check, only};
+use ottla::client::group::share_offsets::describe_request;
 use ottla::env::Env;
 use ottla::env::clock::Clock;
 use ottla::env::erased::DynEnv;
+use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::offset_fetch_request::{
     OffsetFetchRequest, OffsetFetchRequestGroup,
 };
 use ottla::protocol::wire::Text;
 
 use super::Scene;
-use super::writers::{GROUP, Writer};
+use super::writers::{GROUP, QUEUE, Writer};
 use crate::check::mirror::Lag;
 use crate::invariants::{Invariant, Violation};
 use crate::plan::mirror::{Command, Side, WriterKind};
@@ -60,6 +64,14 @@ pub(super) async fn run(scene: Arc<Scene>, env: DynEnv, administrator: usize) {
     };
     scene.until("the cut-over fails", cut_over).await;
 
+    let check_queue = || async {
+        for (partition, start) in queue_starts(&scene, &env, Side::Copy).await? {
+            checker.on_queue_start(&partition, start);
+        }
+        Ok(())
+    };
+    scene.until("the queue of the copy cannot be read", check_queue).await;
+
     // The mirrors still run, so they try to append what the source gets now.
     for side in [Side::Source, Side::Copy] {
         let write = || async {
@@ -85,7 +97,7 @@ async fn finish_copying(scene: &Scene, env: &DynEnv) {
     let round = || async {
         let all = scene.progress();
         match all.iter().any(|progress| progress.round_ms > Some(idle_ms)) {
-            true => compare_offsets(scene, env).await,
+            true => compare_offsets(scene, env).await.and(compare_queues(scene, env).await),
             false => Err(format!("{all:?}")),
         }
     };
@@ -145,6 +157,49 @@ async fn compare_offsets(scene: &Scene, env: &DynEnv) -> Outcome {
         })
     });
     if is_copied { Ok(()) } else { Err(format!("the source and the copy have {both:?}")) }
+}
+
+/// As with offsets, a late request may have set the source's start back.
+async fn compare_queues(scene: &Scene, env: &DynEnv) -> Outcome {
+    let originals = queue_starts(scene, env, Side::Source).await?;
+    let copies = queue_starts(scene, env, Side::Copy).await?;
+    match originals.iter().all(|(partition, start)| copies.get(partition) >= Some(start)) {
+        true => Ok(()),
+        false => Err(format!("the queue begins at {originals:?}, and its copy at {copies:?}")),
+    }
+}
+
+async fn queue_starts(
+    scene: &Scene,
+    env: &DynEnv,
+    side: Side,
+) -> Result<BTreeMap<PartitionId, i64>, String> {
+    if !scene.planned.has_queue() {
+        return Ok(BTreeMap::new());
+    }
+
+    let admin = Admin::new(&scene.client(env, side, &[]));
+    let request = describe_request([Text::new(QUEUE)]);
+    let read = Coordinators::Groups.submit(&admin, QUEUE, &request, |response| {
+        let group = only(response.groups)?;
+        if group.error_code != ErrorCode::GroupIdNotFound.code() {
+            check(group.error_code, None)?;
+        }
+
+        let mut starts = BTreeMap::new();
+        for topic in &group.topics {
+            for partition in &topic.partitions {
+                check(partition.error_code, None)?;
+                starts.insert(
+                    (topic.topic_name.to_string(), partition.partition_index),
+                    partition.start_offset,
+                );
+            }
+        }
+        starts.retain(|_, start| *start >= 0);
+        Ok(starts)
+    });
+    read.await.map_err(|error| error.to_string())
 }
 
 impl Scene {

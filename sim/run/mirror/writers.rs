@@ -11,6 +11,7 @@ use bytes::Bytes;
 use ottla::admin::cluster::PartitionId;
 use ottla::admin::coordinators::Coordinators::{Groups, Transactions};
 use ottla::admin::{Admin, Error, check, only};
+use ottla::client::group::share_offsets::alter_request;
 use ottla::env::Env;
 use ottla::env::erased::DynEnv;
 use ottla::protocol::api::ApiKey;
@@ -36,9 +37,11 @@ use ottla::types::{Offset, ProducerId};
 
 use super::Scene;
 use crate::check::mirror::OWN_KEY;
+use crate::check::mirror::transactions::TransactionBatch;
 use crate::plan::mirror::{Change, Side, WriterKind, WriterPlan};
 
 pub(super) const GROUP: &str = "copier";
+pub(super) const QUEUE: &str = "workers";
 
 /// So many keys are in use at a time. Each second one of them is retired, perhaps with a tombstone.
 const KEYS: u64 = 4;
@@ -191,14 +194,19 @@ impl<'a> Writer<'a> {
 
     async fn step(&mut self, planned: &WriterPlan) -> Result<(), Error> {
         let topics = self.scene.plan.topics.len();
-        for _ in 0..=self.random(2) {
+        let mut batches = Vec::new();
+        for _ in 0..=self.random(3) {
             let any = self.random(topics as u64) as usize;
             let partition =
                 self.any_partition(if planned.commits_offsets { topics - 1 } else { any })?;
-            self.produce(&partition).await?;
+            let offset = self.produce(&partition).await?;
+            batches.push(TransactionBatch { partition, offset });
         }
         if planned.commits_offsets {
             self.commit_offset().await?;
+        }
+        if planned.works_on_queue && self.random(4) == 0 {
+            self.finish_jobs().await?;
         }
 
         let Some(id) = self.transactional_id.clone() else { return Ok(()) };
@@ -209,7 +217,15 @@ impl<'a> Writer<'a> {
             producer_epoch: self.epoch,
             committed: self.random(4) > 0,
         };
-        let ended = Transactions.submit(&self.admin, &id, &request, |response| {
+        if request.committed && self.side == Side::Source {
+            self.scene.checker.on_commit_requested(&batches);
+        }
+
+        // A request without an answer is not repeated, because it might end the next transaction.
+        let ended = self.admin.retry(|| async {
+            let coordinator = Transactions.find(&self.admin, &id).await?;
+            let response = self.admin.change(Some(coordinator), &request).await;
+            let response = response.map_err(|error| Error::Conflict(error.to_string()))?;
             check(response.error_code, None).map(|()| response)
         });
 
@@ -222,7 +238,8 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    async fn produce(&mut self, partition: &PartitionId) -> Result<(), Error> {
+    /// Returns the offset of the batch.
+    async fn produce(&mut self, partition: &PartitionId) -> Result<i64, Error> {
         let (topic, index) = partition;
         self.add_partition(partition).await?;
 
@@ -248,7 +265,7 @@ impl<'a> Writer<'a> {
         if self.side == Side::Copy {
             self.scene.checker.on_acknowledged(partition, result.base_offset, &value);
         }
-        Ok(())
+        Ok(result.base_offset)
     }
 
     /// Its first record has `value`. Each of the others may be a tombstone.
@@ -337,6 +354,21 @@ impl<'a> Writer<'a> {
             check(only(only(response.topics)?.partitions)?.error_code, None)
         });
         committed.await
+    }
+
+    /// The queue has worked through half of a partition of the first topic.
+    async fn finish_jobs(&self) -> Result<(), Error> {
+        let partition = self.any_partition(0)?;
+        let start = self.scene.checker.committed_end(&partition) / 2;
+        let request =
+            alter_request(QUEUE, [(partition.0.as_str(), partition.1, start)].into_iter());
+        self.scene.checker.on_jobs_done(partition, start);
+
+        let altered = Groups.submit(&self.admin, QUEUE, &request, |response| {
+            check(response.error_code, None)?;
+            check(only(only(response.responses)?.partitions)?.error_code, None)
+        });
+        altered.await
     }
 
     async fn add_group(&self) -> Result<(), Error> {

@@ -111,6 +111,19 @@ impl Chunk {
         Chunk { records: BytesMut::new(), base: position.end, next: position }
     }
 
+    /// The first of `batches`, as many as one append takes, and how many these are. It has at least
+    /// one, and no further one once it has `bytes_max`.
+    pub(super) fn of_first(batches: &[Batch], bytes_max: usize) -> (Chunk, usize) {
+        let end = batches[0].base_offset().0;
+        let mut chunk = Chunk::at(Position { end, fetch_offset: end, has_records: true });
+        let fits = |batch: &&Batch| {
+            (chunk.is_empty() || chunk.records.len() < bytes_max) && chunk.push(batch)
+        };
+        let count = batches.iter().take_while(fits).count();
+        assert!(count > 0, "one append takes the offsets of any batch");
+        (chunk, count)
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.records.is_empty()
     }

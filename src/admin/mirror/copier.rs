@@ -1,5 +1,5 @@
 //! Copies the partitions that one broker of the source leads. It fetches the next batches while the
-//! last ones are appended.
+//! last ones are appended. Batches with a commit, and all behind them, go to `held` instead.
 //!
 //! **Invariant.** A partition is fetched only on the connection, and in the leader epoch, in which
 //! its last batch was compared. After any error its position is looked for again. A pause for a
@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::batches::{self, Chunk, Position, Response};
+use super::held::{self, Admission};
 use super::layout::Link;
 use super::position::{self, Located};
 use super::promotion::OpenTransaction;
@@ -22,18 +23,21 @@ use super::trouble::{Failed, Step, Stop, Trouble};
 use crate::client::fetch::LATEST;
 use crate::client::offsets::Isolation;
 use crate::env::erased::Boxed;
+use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::describe_producers_response::ProducerState;
 use crate::protocol::messages::fetch_response::PartitionData;
 use crate::protocol::mirror::id_at_source;
 use crate::protocol::records::batch::Batch;
 use crate::protocol::records::build::{BatchBuilder, BatchOptions, Producer};
 use crate::protocol::records::control::ControlType;
-use crate::types::{Instant, Offset, ProducerId, TopicIdPartition};
+use crate::types::{Instant, Offset, ProducerId, ProducerIdAndEpoch, TopicIdPartition};
 use crate::{Admin, join_all};
 
 /// A fetch names all partitions of its leader. So it waits for more than a few records, and a
 /// trickle costs four requests a second.
 const FETCH_WAIT: Duration = Duration::from_millis(250);
+/// A commit that is held waits for the next fetch of every partition.
+const FETCH_WAIT_WITH_COMMITS: Duration = Duration::from_millis(100);
 const FETCH_BYTES_MIN: u32 = 256 << 10;
 
 const RETRY_SOON: Duration = Duration::from_millis(500);
@@ -151,7 +155,9 @@ impl<'a> Copier<'a> {
             self.source = (self.mirror.clusters.exclusive_source)();
         }
 
-        let all = position::locate(&self.source, self.copy(), &Vec::from_iter(&due)).await;
+        let mut all = position::locate(&self.source, self.copy(), &Vec::from_iter(&due)).await;
+        self.read_open_transactions(&due, &mut all).await;
+
         let mut lost = None;
         for (link, Located { bounds, position }) in due.iter().zip(all) {
             self.mirror.on_located(link.key(), bounds);
@@ -172,15 +178,43 @@ impl<'a> Copier<'a> {
         }
     }
 
+    /// Tells `held` where each copy ends, and which transactions are open there.
+    async fn read_open_transactions(&self, links: &[Link], all: &mut [Located]) {
+        let mut located = Vec::from_iter(links.iter().zip(all));
+        located.retain(|(_, located)| located.position.is_ok());
+        let places = Vec::from_iter(located.iter().map(|(link, _)| &link.copy));
+        let described = requests::open_transactions(self.copy(), &places).await;
+
+        let at_source = |open: &ProducerState| ProducerIdAndEpoch {
+            id: id_at_source(ProducerId(open.producer_id)),
+            epoch: open.producer_epoch as i16,
+        };
+        for ((link, located), open) in located.into_iter().zip(described) {
+            match (&located.position, open) {
+                (Ok(position), Ok(open)) => {
+                    let open = open.iter().map(at_source);
+                    self.mirror.with_held(|held| held.on_located(link.key(), position.end, open));
+                }
+                (_, Err(failed)) => located.position = Err(failed.into()),
+                (Err(_), Ok(_)) => unreachable!("only located partitions are described"),
+            }
+        }
+    }
+
     async fn fetch(&self) -> Option<Fetched> {
         let mut ready = Vec::new();
         for (key, cursor) in &self.cursors {
-            if let State::At(position) = cursor.state {
+            if let State::At(position) = cursor.state
+                && self.mirror.with_held(|held| held.has_room_for(*key))
+            {
                 ready.push((cursor.served_by, *key, position.fetch_offset));
             }
         }
+
+        let holds_commits = self.mirror.with_held(|held| !held.is_empty());
+        let wait = if holds_commits { FETCH_WAIT_WITH_COMMITS } else { FETCH_WAIT };
         if ready.is_empty() {
-            self.copy().sleep(FETCH_WAIT).await;
+            self.copy().sleep(wait).await;
             return None;
         }
         ready.sort_unstable();
@@ -196,7 +230,7 @@ impl<'a> Copier<'a> {
         let fetch = Fetch {
             step: Step::ReadSource,
             isolation: Isolation::ReadUncommitted,
-            wait: FETCH_WAIT,
+            wait,
             bytes_min: FETCH_BYTES_MIN.min(bytes_max / 2),
             bytes_max,
         };
@@ -241,35 +275,65 @@ impl<'a> Copier<'a> {
             self.mirror.on_throttled();
         }
 
+        let received_at = self.copy().now();
         for (key, result) in fetched.keys.into_iter().zip(answer.results) {
             // The append before these batches may have failed meanwhile.
             let State::At(position) = self.cursors[&key].state else { continue };
-            let chunk = match result {
-                Ok(data) => {
-                    self.plan(&self.cursors[&key].link, position, &data, fetched.sent_at).await
-                }
+            let data = match result {
+                Ok(data) => data,
                 Err(failed) if failed.is_throttled() => continue,
-                Err(failed) => Err(failed.into()),
+                Err(failed) => {
+                    self.on_trouble(key, failed.into());
+                    continue;
+                }
             };
 
-            match chunk {
-                Ok(chunk) if chunk.is_empty() => {}
-                Ok(chunk) => {
-                    let cursor = self.cursors.get_mut(&key).expect("it was just fetched");
-                    cursor.state = State::At(chunk.next);
-                    cursor.served_by = self.fetch_count;
-
-                    pending.ends.push(chunk.next.end);
-                    pending.appends.push(Append {
-                        place: cursor.link.copy.clone(),
-                        source: cursor.link.option.clone(),
-                        records: chunk.into_records(),
-                    });
-                }
+            let fetch = held::Fetch {
+                sent_at: fetched.sent_at,
+                received_at,
+                source_end: data.high_watermark,
+            };
+            match self.plan(&self.cursors[&key].link, position, &data, fetched.sent_at).await {
+                Ok(chunk) => self.on_chunk(key, position, chunk, fetch, &mut pending),
                 Err(trouble) => self.on_trouble(key, trouble),
             }
         }
         pending
+    }
+
+    /// `chunk` continues the copy at `position`. It goes into `pending`, unless it must wait.
+    fn on_chunk(
+        &mut self,
+        key: TopicIdPartition,
+        position: Position,
+        chunk: Chunk,
+        fetch: held::Fetch,
+        pending: &mut Pending,
+    ) {
+        let next = chunk.next;
+        let records = chunk.into_records();
+        let mut rest = records.clone();
+        let batches =
+            std::iter::from_fn(|| Batch::split(&mut rest).expect("a chunk has whole batches"));
+        let batches = Vec::from_iter(batches);
+
+        let admission =
+            self.mirror.with_held(|held| held.on_fetched(key, position.end, batches, fetch));
+        if admission == Admission::Misplaced {
+            return self.on_trouble(key, Step::Append.refused(ErrorCode::OffsetOutOfRange).into());
+        }
+        if records.is_empty() {
+            return;
+        }
+
+        let cursor = self.cursors.get_mut(&key).expect("it was just fetched");
+        cursor.state = State::At(next);
+        cursor.served_by = self.fetch_count;
+        if admission == Admission::Append {
+            let Link { copy, option, .. } = &cursor.link;
+            pending.ends.push(next.end);
+            pending.appends.push(Append { place: copy.clone(), source: option.clone(), records });
+        }
     }
 
     async fn plan(

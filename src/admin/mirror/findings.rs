@@ -8,6 +8,7 @@ use std::fmt;
 use std::time::Duration;
 
 use self::schemas::SchemaUse;
+use super::commit_notes;
 use super::following::{self, Differences, SourceOptions};
 use super::groups::{Commits, Note, own_commits};
 use super::layout::{Layout, Topics};
@@ -88,10 +89,12 @@ impl fmt::Display for Finding {
 /// What the copy's cluster knows by itself.
 pub(super) async fn of_copy(copy: &Admin, topics: &Topics, own: &Commits) -> Vec<Finding> {
     let mut findings = of_rounds(topics.mirror_names(), own);
+    findings.extend(check(copy, "transactions", || of_commits(copy, topics)).await);
     findings.extend(check(copy, "schemas", || schemas::of_newest(copy, topics)).await);
     findings.push(Finding::unchecked(
         "the source was not asked. Since the last round it may have got records and options, and \
-         its groups may have been reset. Its queues and ACLs are never copied"
+         its groups may have been reset. A queue that is newer than that round begins at the end, until \
+         `ottla group seek --share` moves it. The source's ACLs are never copied"
             .to_owned(),
     ));
 
@@ -134,6 +137,8 @@ impl<'a> Survey<'a> {
         let mut findings = records::of_topics(self);
         if moment == Moment::Running {
             findings.extend(of_rounds(self.layout.linked_topics().into_iter(), &self.own));
+            findings
+                .extend(check(copy, "transactions", || of_commits(copy, &self.layout.copy)).await);
         }
         findings.extend(
             check(copy, "the starts of the logs", || records::of_starts(self, moment)).await,
@@ -212,6 +217,18 @@ where
 {
     let found = retry(&copy.within(CHECK_PATIENCE), attempt).await;
     found.unwrap_or_else(|failed| vec![Finding::unchecked(format!("{what}: {failed}"))])
+}
+
+async fn of_commits(copy: &Admin, topics: &Topics) -> Result<Vec<Finding>, Failed> {
+    let mirrors = Patterns(topics.mirror_names().map(str::to_owned).collect());
+    // Reading the notes would create the topic of all groups.
+    if mirrors.0.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let forced = commit_notes::forced(&commit_notes::read(copy, &mirrors).await?);
+    let finding = |why| Finding::loses(format!("{why}. That ends when the mirror has caught up"));
+    Ok(Vec::from_iter(forced.map(finding)))
 }
 
 /// `own` are the offsets of the mirror's own group.

@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::groups::{Group, GroupReader};
+use super::layout::Layout;
+use super::rounds::Round;
 use super::trouble::{Failed, Step};
 use super::{Clusters, Patterns, Settings};
 use crate::groups::Kind;
@@ -28,20 +30,19 @@ type Options = BTreeMap<String, String>;
 #[derive(Default)]
 pub(super) struct GroupOptions {
     refusals_end: Instant,
-    /// Whether the source does not list the groups that have options. Kafka does so since 4.1, for a
+    /// Why the source does not list the groups that have options. Kafka does so since 4.1, for a
     /// user with DescribeConfigs on the cluster.
-    is_list_refused: bool,
+    list_refusal: Option<Error>,
     refused_groups: BTreeSet<String>,
 }
 
 impl GroupOptions {
-    /// `groups` are those that have offsets in the mirrored topics. Returns sentences on what was
-    /// not copied.
+    /// Returns sentences on what was not copied.
     pub(super) async fn follow(
         &mut self,
         clusters: &Clusters,
         settings: &Settings,
-        groups: &BTreeMap<String, Group>,
+        round: &Round,
     ) -> Result<Vec<String>, Failed> {
         let Clusters { source, copy, .. } = clusters;
         if source.now() >= self.refusals_end {
@@ -51,8 +52,19 @@ impl GroupOptions {
             };
         }
 
-        let wanted = self.read_source(source, &settings.groups, groups).await?;
+        let wanted = self.read_source(source, &settings.groups, &round.groups).await?;
         let mut warnings = Vec::new();
+        if self
+            .list_refusal
+            .as_ref()
+            .is_some_and(|why| why.is(ErrorCode::ClusterAuthorizationFailed))
+        {
+            warnings.push(
+                "the options of groups without offsets are not copied, because the user lacks \
+                 DescribeConfigs on the cluster at the source"
+                    .to_owned(),
+            );
+        }
         if !self.refused_groups.is_empty() {
             warnings.push(format!(
                 "the options of these groups are not copied, because the user lacks DescribeConfigs \
@@ -66,7 +78,7 @@ impl GroupOptions {
         for (name, current) in current.map_err(|error| Step::FollowGroupOptions.failed(error))? {
             let Some(wanted) = wanted.get(&name) else { continue };
             let failures = match current {
-                Ok(current) => set_differing(copy, &name, wanted, &current).await?,
+                Ok(current) => set_differing(copy, &round.layout, &name, wanted, &current).await?,
                 Err(error) => vec![Step::FollowGroupOptions.failed(error)],
             };
             let of_group = |failed: Failed| failed.of(format!("group {name}")).to_string();
@@ -84,11 +96,11 @@ impl GroupOptions {
     ) -> Result<BTreeMap<String, Options>, Failed> {
         let failed = |error| Step::ReadSourceGroups.failed(error);
         let mut listed = None;
-        if !self.is_list_refused {
+        if self.list_refusal.is_none() {
             match options::names(source, &Resource::Group(String::new())).await {
                 Ok(names) => listed = Some(names),
                 Err(error) if error.is_transient() => return Err(failed(error)),
-                Err(_) => self.is_list_refused = true,
+                Err(error) => self.list_refusal = Some(error),
             }
         }
 
@@ -120,6 +132,7 @@ impl GroupOptions {
 /// Returns the refusals. An option that the copy refuses does not keep the others back.
 async fn set_differing(
     copy: &Admin,
+    layout: &Layout,
     name: &str,
     wanted: &Options,
     current: &Options,
@@ -131,10 +144,15 @@ async fn set_differing(
     }
 
     // A group that has moved here has its own options.
-    let no_topics = Patterns(Vec::new());
+    let all_topics = Patterns::all();
     let here =
-        GroupReader::of_copy(copy, &no_topics).read(&Patterns(vec![name.to_owned()])).await?;
-    if here.by_name.get(name).is_some_and(|group| group.has_members) {
+        GroupReader::of_copy(copy, &all_topics).read(&Patterns(vec![name.to_owned()])).await?;
+    let mirrors: BTreeSet<_> = layout.links.iter().map(|link| link.copy.topic.as_str()).collect();
+    let has_moved = |group: &Group| {
+        group.has_members
+            || group.commits.keys().any(|(topic, _)| !mirrors.contains(topic.as_str()))
+    };
+    if here.by_name.get(name).is_some_and(has_moved) {
         return Ok(Vec::new());
     }
 

@@ -249,6 +249,19 @@ impl Layout {
         self.incomplete.iter().filter(|name| !self.copy.by_name.contains_key(*name))
     }
 
+    /// Whether each partition that the source has in `topics` is being copied, or never will be
+    /// because its namesake here is no mirror.
+    pub(super) fn covers(&self, topics: &Topics) -> bool {
+        let linked = BTreeSet::from_iter(
+            self.links.iter().map(|link| (&*link.source.topic, link.source.index)),
+        );
+        topics.by_name.iter().all(|(name, topic)| {
+            let is_same = self.source.by_name.get(name).is_some_and(|known| known.id == topic.id);
+            let is_linked = |place: &Place| linked.contains(&(name.as_str(), place.index));
+            self.skipped.contains(name) || (is_same && topic.places.iter().all(is_linked))
+        })
+    }
+
     pub(super) fn linked_topics(&self) -> BTreeSet<&str> {
         self.links.iter().map(|link| link.copy.topic.as_str()).collect()
     }

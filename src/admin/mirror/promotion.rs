@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 
+use super::commit_notes::{Fence, OnDoubt};
 use super::findings::{Finding, Moment, Survey};
 use super::following::{self, Differences};
 use super::group_options::GroupOptions;
@@ -114,8 +115,21 @@ impl Selection {
         [&self.mirrors[..], &self.former_mirrors].concat()
     }
 
+    /// Ends the mirroring at a moment at which the copy has only whole transactions (MI9).
+    pub async fn fail_over(
+        &self,
+        copy: &Admin,
+        on_abort: OnAbort<'_>,
+        on_doubt: OnDoubt<'_>,
+    ) -> Result<(), Failed> {
+        let fence = Fence::raise(copy, &self.mirrors, on_doubt).await;
+        let ended = self.end_mirroring(copy, on_abort).await;
+        fence.lower().await;
+        ended
+    }
+
     /// Lets producers write to the topics, and aborts the mirrored transactions that are open.
-    pub async fn fail_over(&self, copy: &Admin, on_abort: OnAbort<'_>) -> Result<(), Failed> {
+    async fn end_mirroring(&self, copy: &Admin, on_abort: OnAbort<'_>) -> Result<(), Failed> {
         let unset = Changes::from([(SOURCE.to_owned(), None)]);
         let changes = Vec::from_iter(self.mirrors.iter().map(|name| (name.clone(), unset.clone())));
         let unset = || async {
@@ -210,8 +224,7 @@ impl Promotion {
         promotion.findings = survey.findings(&settings.groups, Moment::AfterLastRound, None).await;
         promotion.findings.extend(of_options);
 
-        let follow =
-            || async { GroupOptions::default().follow(clusters, settings, &round.groups).await };
+        let follow = || async { GroupOptions::default().follow(clusters, settings, &round).await };
         let uncopied = retry(&clusters.copy, follow).await?;
         promotion.findings.extend(uncopied.into_iter().map(Finding::differs));
 
@@ -235,7 +248,7 @@ impl Promotion {
             return Err(still_written(moved));
         }
 
-        self.selection.fail_over(&clusters.copy, on_abort).await?;
+        self.selection.end_mirroring(&clusters.copy, on_abort).await?;
 
         let all = self.selection.all();
         retry(&clusters.source, || self.moved(clusters, &all)).await

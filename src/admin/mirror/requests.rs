@@ -401,6 +401,15 @@ pub(super) async fn open_transactions(
     copy: &Admin,
     places: &[&Place],
 ) -> Results<Vec<ProducerState>> {
+    let mut results = producers(copy, places).await;
+    for producers in results.iter_mut().flatten() {
+        producers.retain(|producer| producer.current_txn_start_offset >= 0);
+    }
+    results
+}
+
+/// The producers that each partition of the copy remembers.
+pub(super) async fn producers(copy: &Admin, places: &[&Place]) -> Results<Vec<ProducerState>> {
     let request = |topics: Vec<_>| {
         let topic = |(name, partition_indexes)| TopicRequest { name, partition_indexes };
         DescribeProducersRequest { topics: topics.into_iter().map(topic).collect() }
@@ -413,9 +422,13 @@ pub(super) async fn open_transactions(
             call_leaders((copy, Step::ReadCopy), places, index, request, |response, collector| {
                 for topic in response.topics {
                     for found in topic.partitions {
-                        let mut open = found.active_producers;
-                        open.retain(|producer| producer.current_txn_start_offset >= 0);
-                        collector.add(&topic.name, found.partition_index, found.error_code, open);
+                        let producers = found.active_producers;
+                        collector.add(
+                            &topic.name,
+                            found.partition_index,
+                            found.error_code,
+                            producers,
+                        );
                     }
                 }
             });

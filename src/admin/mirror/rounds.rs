@@ -152,7 +152,24 @@ impl Round {
         requests::are_mirrors(copy, copies).await.into_iter().map(check).collect()
     }
 
-    /// Offsets only move forward. A group that fails does not keep the others back.
+    /// Puts each queue at the beginning of the partitions in which the copy has no start for it yet.
+    /// Without a start it would begin at the end, and step 3 can take long.
+    pub(super) async fn begin_queues(&self, copy: &Admin, settings: &Settings) {
+        let reader = GroupReader::of_copy(copy, &settings.topics);
+        for (name, queue) in self.groups.iter().filter(|(_, group)| group.kind == Kind::Share) {
+            // `commit` meets the same failures, and reports them.
+            let Ok(current) = reader.read_one(name, Kind::Share).await else { continue };
+            let mut starts = queue.commits.clone();
+            starts.retain(|id, _| !current.contains_key(id));
+            starts.values_mut().for_each(|start| start.offset = 0);
+            let _ = groups::set_starts(copy, name, &starts).await;
+        }
+    }
+
+    /// The offsets of groups only move forward. A queue also follows a reset at the source, because it
+    /// would otherwise skip the jobs that wait there again.
+    ///
+    /// A group that fails does not keep the others back.
     pub(super) async fn commit(
         &self,
         copy: &Admin,
@@ -181,7 +198,8 @@ impl Round {
                 };
                 if original.kind == Kind::Share {
                     // The starts do not expire, and setting one again would forget the jobs done here.
-                    let starts = forward(&original.commits, &current, Purpose::Ordinary);
+                    let mut starts = original.commits.clone();
+                    starts.retain(|id, start| current.get(id) != Some(start));
                     groups::set_starts(copy, name, &starts).await?;
                 } else {
                     groups::commit(copy, name, &forward(&original.commits, &current, purpose))
@@ -190,6 +208,7 @@ impl Round {
                 Ok::<Commits, Failed>(current)
             };
             let list = match committed.await {
+                Ok(_) if original.kind == Kind::Share => &mut outcomes.copied,
                 Ok(before) if is_ahead(&before, &original.commits) => &mut outcomes.ahead,
                 Ok(_) => &mut outcomes.copied,
                 Err(failed) if GROUP_IN_USE.iter().any(|code| failed.error.is(*code)) => {

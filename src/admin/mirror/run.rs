@@ -1,5 +1,5 @@
 //! `ottla mirror run`: watches the topics, keeps a copier for each leader at the source, and makes
-//! the rounds. All of that is one future, which may be dropped at any time.
+//! the rounds and the releases of commits. All of that is one future, which may be dropped at any time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -10,8 +10,10 @@ use std::task::Poll;
 use std::time::Duration;
 
 use self::groups::RoundMaker;
+use self::release::Releaser;
 use self::topics::TopicWatch;
 use super::copier::Copier;
+use super::held::Held;
 use super::layout::{Layout, Link};
 use super::position::Bounds;
 use super::promotion::OpenTransaction;
@@ -26,6 +28,7 @@ use crate::protocol::messages::fetch_response::PartitionData;
 use crate::types::{Instant, TopicIdPartition};
 
 mod groups;
+mod release;
 mod topics;
 
 /// A failure that may pass by itself is shown after this time. An election takes less.
@@ -34,6 +37,8 @@ const PATIENCE: Duration = Duration::from_secs(15);
 const ROUND_PATIENCE: Duration = Duration::from_secs(60);
 /// The fetch from one leader. A larger one is no faster.
 const FETCH_BYTES_MAX: u32 = 4 << 20;
+/// The batches that wait with a commit may take the memory of so many fetches of all leaders.
+const HELD_FETCHES_MAX: usize = 8;
 
 pub struct Mirror {
     pub(super) clusters: Clusters,
@@ -92,6 +97,7 @@ enum Job {
     Options,
     Starts,
     Rounds,
+    Commits,
 }
 
 #[derive(Default)]
@@ -106,6 +112,9 @@ struct State {
     tombstone_deadlines: TombstoneDeadlines,
     /// Has an entry for each link of the layout, and for no other.
     partitions: BTreeMap<TopicIdPartition, Tracked>,
+    held: Held,
+    /// The copy may have commits from before this time without the rest of their transactions.
+    forced_at: Option<Instant>,
     failures: BTreeMap<Job, Lasting>,
     copied_bytes: u64,
     /// With a limit of bytes, no fetch begins before this.
@@ -170,7 +179,9 @@ impl Mirror {
         settings: Settings,
         on_event: Box<dyn Fn(Event) + Send + Sync>,
     ) -> Mirror {
-        Mirror { clusters, settings, on_event, state: Mutex::default() }
+        let held = Held::new(settings.fetch_bytes_max as usize * HELD_FETCHES_MAX);
+        let state = Mutex::new(State { held, ..State::default() });
+        Mirror { clusters, settings, on_event, state }
     }
 
     /// It fails only at its start, for a reason that will not pass. Afterwards it retries for ever,
@@ -183,10 +194,12 @@ impl Mirror {
                 result => self.on_job(Job::Topics, result),
             }
 
-            let mut jobs: [Boxed<'_, Infallible>; 3] = [
+            let mut jobs: [Boxed<'_, Infallible>; 5] = [
                 Box::pin(watch.run()),
                 Box::pin(topics::follow_starts(self)),
                 Box::pin(RoundMaker::new(self).run()),
+                Box::pin(Releaser::new(self).run()),
+                Box::pin(release::question_source(self)),
             ];
             let mut copiers = BTreeMap::<i32, Boxed<'_, ()>>::new();
             let driven = poll_fn(|cx| {
@@ -219,6 +232,7 @@ impl Mirror {
             let patience = if *job == Job::Rounds { ROUND_PATIENCE } else { PATIENCE };
             progress.failures.extend(failure.text(patience, now).map(|text| match job {
                 Job::Rounds => format!("the offsets of groups are not copied: {text}"),
+                Job::Commits => format!("commits are not copied: {text}"),
                 Job::Topics | Job::NewCopies | Job::Options | Job::Starts => text,
             }));
         }
@@ -268,6 +282,7 @@ impl Mirror {
             state.partitions.insert(link.key(), tracked);
         }
 
+        state.held.on_layout(layout.links.iter().map(Link::key));
         state.leaders = layout.links.iter().filter_map(|link| link.source.leader).collect();
         state.leaders.sort_unstable();
         state.leaders.dedup();
@@ -275,6 +290,21 @@ impl Mirror {
         state.layout = Some(Arc::new(layout));
         state.layout_number += 1;
         state.tombstone_deadlines = tombstone_deadlines;
+    }
+}
+
+impl State {
+    /// Whether a selected topic or partition of the source will not be copied until a person comes.
+    fn has_stop(&self) -> bool {
+        let Some(layout) = &self.layout else { return false };
+        let is_stop = |last: &Lasting| match &last.trouble {
+            Trouble::Stopped(_) => true,
+            Trouble::Failed(failed) => !failed.is_transient() && !failed.has_moved(),
+        };
+
+        layout.stopped.values().any(|stop| *stop != Stop::Deleted)
+            || !layout.incomplete.is_empty()
+            || self.partitions.values().any(|tracked| tracked.trouble.as_ref().is_some_and(is_stop))
     }
 }
 
@@ -295,6 +325,10 @@ impl Tracked {
 impl Mirror {
     pub(super) fn report(&self, event: Event) {
         (self.on_event)(event);
+    }
+
+    pub(super) fn with_held<T>(&self, act: impl FnOnce(&mut Held) -> T) -> T {
+        act(&mut self.state().held)
     }
 
     /// The layout and its number, if it is newer than the one with `number`.

@@ -111,7 +111,8 @@ impl<'a> RoundMaker<'a> {
         let mut round = begun.inspect_err(|_| self.held_up.clear())?;
         self.omissions.report(self.mirror, round.omissions.iter().cloned().collect());
 
-        let uncopied = self.group_options.follow(clusters, settings, &round.groups).await?;
+        round.begin_queues(&clusters.copy, settings).await;
+        let uncopied = self.group_options.follow(clusters, settings, &round).await?;
         self.uncopied_options.report(self.mirror, uncopied.into_iter().collect());
 
         let mut left_out = self.wait_for_copy(&mut round).await?;
