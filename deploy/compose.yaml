@@ -20,6 +20,8 @@ x-options: &options
   OTTLA_CONTROLLER_LISTENER_NAMES: CONTROLLER
   OTTLA_CONTROLLER_QUORUM_VOTERS: 1@ottla-1:9093,2@ottla-2:9093,3@ottla-3:9093
   OTTLA_SCHEMA_REGISTRY_LISTENER: 0.0.0.0:8081
+  # Without this the console would serve no other machine, and the host is one.
+  OTTLA_HTTP_CLIENT_LISTENER: HOST
 
 services:
   ottla-1:

@@ -72,7 +72,7 @@ def mirror_and_scrape(home: Path, source: brokers.Ottla) -> str:
         stack.callback(copy.discard)
         mirror = Mirror(home, source.address, copy.start().address).start("orders", "--metrics", address)
         stack.callback(mirror.discard)
-        mirror.wait_until("a lag", lambda: "ottla_mirror_lag_offsets{" in (get(url)[1] or ""))
+        mirror.wait_until("a lag", lambda: "\nottla_mirror_lag_offsets " in (get(url)[1] or ""))
         return get(url)[1]
 
 

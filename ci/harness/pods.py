@@ -3,6 +3,7 @@
 A pod is a loopback address and a directory. Its host names are real: a mount namespace gives it an /etc/hosts.
 """
 
+import base64
 import os
 import re
 import subprocess
@@ -36,7 +37,10 @@ class Pods:
         self.spec = stateful_set["spec"]
         [self.container] = self.spec["template"]["spec"]["containers"]
         self.indexes = range(self.spec["replicas"])
-        self.secrets: dict[str, dict[str, str]] = {}
+        self.secrets: dict[str, dict[str, str]] = {
+            name: {key: base64.b64decode(value).decode() for key, value in secret["data"].items()}
+            for name, secret in of_kind(objects, "Secret").items()
+        }
         self.zones: dict[int, str] = {}
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
 

@@ -77,8 +77,8 @@ class AlertWatch(Prometheus):
     A test ends before most rules would fire, so a pending alert counts as well.
     """
 
-    def __init__(self, directory: Path, urls: Iterable[str], authority: Path | None = None) -> None:
-        """`urls` are the nodes' HTTP listeners. `authority` has signed those that use TLS."""
+    def __init__(self, directory: Path, urls: Iterable[str], access: dict[str, object] | None = None) -> None:
+        """`urls` are the nodes' HTTP listeners. `access` has the job's options for TLS and for the login."""
         directory.mkdir(parents=True, exist_ok=True)
         self.targets_file = directory / "targets.json"
         self.watch(urls)
@@ -88,7 +88,7 @@ class AlertWatch(Prometheus):
             # The interval also limits how long a scrape of a busy node may take.
             "scrape_interval": "3s",
             "scrape_timeout": "3s",
-            "tls_config": {"ca_file": str(authority)} if authority else {},
+            **(access or {}),
         }
         super().__init__(directory, [], job=job)
 

@@ -167,7 +167,7 @@ def test_the_metrics_show_bytes_rounds_and_a_stopped_topic(source, copy, mirror)
         found = re.findall(r"^ottla_mirror_(\S+) (\S+)$", get(f"http://{address}/metrics")[1], re.MULTILINE)
         return {name: float(value) for name, value in found}
 
-    mirror.wait_until("no lag", lambda: series().get(f'lag_offsets{{topic="{topic}"}}') == 0)
+    mirror.wait_until("no lag", lambda: series().get("lag_offsets") == 0)
     values = series()
     assert (values["partitions"], values["stopped"]) == (1, 0)
     assert 300 * KB < values["copied_bytes_total"] < 301 * KB

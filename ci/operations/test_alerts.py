@@ -348,7 +348,7 @@ def test_a_mirror_loses_its_source(keep, node, tmp_path):
         stack.callback(mirror.discard)
         alerts = Alerts(tmp_path, [node], rules, {"static_configs": targets})
         stack.callback(alerts.stop)
-        alerts.wait_for('ottla_mirror_lag_offsets{topic="orders"}', 0)
+        alerts.wait_for("ottla_mirror_lag_offsets", 0)
         alerts.are_silent("MirrorStalled")
 
         source.kill()

@@ -82,7 +82,7 @@ def test_a_restarted_pod_is_not_ready_before_it_has_caught_up(new_pods):
 
     pods.start(2)
     wait_until(lambda: get(f"http://{address(2)}:8092/readyz")[0] == 200)
-    assert "not in the ISR of orders-0" in get(f"http://{address(2)}:8092/readyz/caught-up")[1]
+    assert "not in the ISR of 1 partition" in get(f"http://{address(2)}:8092/readyz/caught-up")[1]
     assert [pods.probe(index) for index in pods.indexes] == [200, 200, 503]
 
     ottla(pods, "config unset --broker 2 follower.replication.throttled.rate")
@@ -136,7 +136,16 @@ def test_the_values_of_the_manual_make_a_secure_cluster_with_racks_and_outside_c
     ottla(pods, f"topic list {client(inside, 'admin', 'wrong')}", code=6)
     ottla(pods, "user add shop --password-stdin", stdin="secret")
     ottla(pods, f"topic create denied {client(inside, 'shop', 'secret')}", code=6)
-    assert get(f"http://{address(0)}:8092/api/topics")[0] in (401, 403)
+
+    def over_https(path, *login):
+        url = f"https://ottla-0.ottla-nodes.shop.svc:8092{path}"
+        return pods.execute(0, "curl", "-sS", "--cacert", f"{tmp_path}/ca.crt", "-w", "%{http_code}", *login, url)
+
+    account = pods.secrets["ottla-metrics"]
+    scrape = over_https("/metrics", "--user", f"{account['username']}:{account['password']}")
+    assert "ottla_ready 1" in scrape and scrape.endswith("200")
+    assert over_https("/metrics").endswith("401") and over_https("/api/topics").endswith("401")
+    ottla(pods, f"consume orders -c 1 {client(inside, 'metrics', account['password'])}", code=6)
     pods.stop(3)
 
 
@@ -207,7 +216,7 @@ def test_more_brokers_get_services_and_restart_no_pod_but_an_option_does():
         ({"config": {"numbers": [1, -(2**63)]}}, "in quotes"),
         ({"security": {"enabled": True}}, "tlsSecret"),
         ({"security": {"tlsSecret": "tls"}}, "security.enabled"),
-        ({"security": {"https": True}}, "security.enabled"),
+        ({"security": {"metricsSecret": "metrics"}}, "security.enabled"),
         ({"external": {"enabled": True, "host": "kafka-{id}"}}, "allowPlaintext"),
         ({"external": {"enabled": True, "host": "kafka", "allowPlaintext": True}}, "external.host"),
         ({"external": {"host": "kafka:9092"}}, "host"),

@@ -7,7 +7,7 @@ from brokers import ROOT
 from platforms.debian import run
 
 CURL = "curl -fsS --max-time 120"
-HTTP = "-p 127.0.0.1:8092:8092 -p 127.0.0.1:8081:8081 -e OTTLA_SCHEMA_REGISTRY_LISTENER=0.0.0.0:8081"
+HTTP = "-p 127.0.0.1:8092:8092 -p 127.0.0.1:8081:8081 -e OTTLA_SCHEMA_REGISTRY_LISTENER=0.0.0.0:8081 -e OTTLA_HTTP_CLIENT_LISTENER=PLAINTEXT"
 
 
 def start(machine, flags):

@@ -135,7 +135,7 @@ def test_the_console_wants_the_certificate_and_the_password_that_its_listener_wa
 def test_a_certificate_for_monitoring_gets_the_metrics_and_not_the_console(new_cluster, tmp_path):
     trusted, monitoring = tmp_path / "trusted.pem", pki.make(tmp_path, "CN=monitoring", is_authority=True)
     own = {"listener.name.http.ssl.client.auth": "required", "listener.name.http.ssl.truststore.location": trusted}
-    cluster = new_cluster({**HTTPS, **own, "http.client.listener": "SSL"})
+    cluster = new_cluster({**HTTPS, **own, "http.client.listener": "SSL", "metrics.readers": "User:ANONYMOUS"})
     trusted.write_text(monitoring.certificate_file.read_text() + cluster.authority.certificate_file.read_text())
     node, authority = cluster.start().nodes[1], cluster.authority.certificate_file
 

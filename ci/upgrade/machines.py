@@ -95,7 +95,9 @@ class Site:
     def follow(self, heading: str) -> str:
         """Runs the next block of commands under this heading, and returns what it has printed."""
         # A person sees that a loop has ended early, but the test needs an exit code.
-        block = self.unused_blocks[heading].pop(0).replace("|| break", "|| exit")
+        return self.run(heading, self.unused_blocks[heading].pop(0).replace("|| break", "|| exit"))
+
+    def run(self, heading: str, block: str) -> str:
         output = self.directory / "output"
         print(time.strftime("%X"), heading)
 

@@ -15,6 +15,7 @@ import binaries
 import pytest
 import writers
 import yaml
+from brokers import ROOT
 from clusters import wait_until
 from confluent_kafka import Consumer, TopicPartition
 from quiet_life import (
@@ -27,6 +28,7 @@ from quiet_life import (
 
 from .machines import PAGE, Site
 
+UPGRADE_PAGE = (ROOT / "docs/upgrade.md").read_text()
 # The other partitions of the topic stay idle.
 PARTITIONS = range(3)
 # These options only make the year shorter.
@@ -155,12 +157,20 @@ class Year:
         self.site.download(binaries.RELEASED)
         self.site.follow("Set up three nodes")
 
-        authority = self.site.directory / "security" / self.job["tls_config"]["ca_file"]
-        self.alerts = AlertWatch(self.site.directory / "prometheus", self.urls(), authority)
-        self.cleanup.callback(self.alerts.stop)
-
         # The first health check may pass before the third node has registered.
         self.await_health()
+        self.site.run("The account for Prometheus", re.search(r"```sh\n(.*?)```", UPGRADE_PAGE, re.DOTALL)[1])
+
+        files = self.site.directory / "security"
+        tls = self.job["tls_config"]
+        login = self.job["basic_auth"]
+        access = {
+            "tls_config": {"ca_file": str(files / tls["ca_file"])},
+            "basic_auth": login | {"password_file": str(files / login["password_file"])},
+        }
+        self.alerts = AlertWatch(self.site.directory / "prometheus", self.urls(), access)
+        self.cleanup.callback(self.alerts.stop)
+
         self.site.follow("Add an application")
         self.await_exit_code(0, "topic describe orders", "shop.conf")
         assert "no ACL allows it" in self.site.try_ottla("acl check --user shop --operation delete --topic orders").stdout

@@ -190,6 +190,25 @@ pub fn source(env: &DynEnv, plan: &Plan) -> Result<Bucket, String> {
     Bucket::open(env, STORE_URL, &start.config, &start.layers).map_err(|error| error.to_string())
 }
 
+/// The options of the listeners for the metrics, the console and the registry.
+fn http_options(plan: &Plan, host: usize) -> Vec<(&'static str, String)> {
+    let is_broker = plan.nodes[host].roles.contains(&NodeRole::Broker);
+    let has_logins = plan.is_secured() || plan.logins.is_some();
+
+    let mut options = Vec::new();
+    if plan.monitor.is_some() {
+        options.push(("http.listener", format!("0.0.0.0:{HTTP_PORT}")));
+        options.push(("metrics.readers", "User:ANONYMOUS".to_owned()));
+    }
+    if is_broker && plan.schemas.is_some() {
+        options.push(("schema.registry.listener", format!("0.0.0.0:{REGISTRY_PORT}")));
+    }
+    if is_broker && (plan.schemas.is_some() || (plan.monitor.is_some() && !has_logins)) {
+        options.push(("http.client.listener", "PLAINTEXT".to_owned()));
+    }
+    options
+}
+
 pub fn settings(plan: &Plan, host: usize) -> Result<StartupConfig, String> {
     let mut settings = ConfigBuilder::default();
     let mut set = |name: &str, value: &str| settings.set(name, value, Origin::CommandLine);
@@ -220,12 +239,8 @@ pub fn settings(plan: &Plan, host: usize) -> Result<StartupConfig, String> {
     set("listeners", &listeners.join(","));
     set("advertised.listeners", &advertised.join(","));
     set("log.dirs", DATA_DIR);
-    if plan.monitor.is_some() {
-        set("http.listener", &format!("0.0.0.0:{HTTP_PORT}"));
-    }
-    if plan.schemas.is_some() && plan.nodes[host].roles.contains(&NodeRole::Broker) {
-        set("schema.registry.listener", &format!("0.0.0.0:{REGISTRY_PORT}"));
-        set("http.client.listener", "PLAINTEXT");
+    for (name, value) in http_options(plan, host) {
+        set(name, &value);
     }
     if !plan.has_default_safeguards {
         // Plans from before there were checkers for compaction do without it; others enable it.

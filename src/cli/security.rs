@@ -1,4 +1,5 @@
-//! `ottla security init`: an authority, certificates and options for the nodes, and an administrator.
+//! `ottla security init`: an authority, certificates and options for the nodes, an administrator, and
+//! an account for Prometheus.
 //!
 //! Clients log in by SCRAM over TLS. Nodes know each other by their certificates, on listeners of their own.
 
@@ -38,6 +39,8 @@ node.pem to its machine; the node notices it. A further --node at the end adds a
 authority, the administrator and the options of the existing nodes stay as they are.";
 
 const ADMIN: &str = "admin";
+/// This user has no ACLs, and `metrics.readers` lets it read the metrics.
+const METRICS_USER: &str = "metrics";
 const ADMIN_FILE: &str = "admin.properties";
 const HASH: Hash = Hash::Sha512;
 const ITERATIONS: u32 = 4096;
@@ -261,11 +264,18 @@ impl Setup {
         let certificate = kept(&dir.join("ca.pem"), || authority::self_signed(&key))?;
         let authority = Authority::open(&key, &certificate)?;
 
-        let path = dir.join("admin.password");
-        let password = (may_make_password || path.exists())
-            .then(|| kept(&path, || Ok(scram::random_text(rand::random))))
-            .transpose()?;
-        let first_users = password.as_deref().map(first_user);
+        let password_of = |user: &str| {
+            let path = dir.join(format!("{user}.password"));
+            let is_wanted = may_make_password || path.exists();
+            is_wanted.then(|| kept(&path, || Ok(scram::random_text(rand::random)))).transpose()
+        };
+        let password = password_of(ADMIN)?;
+        let metrics_password = password_of(METRICS_USER)?;
+
+        let first_users = password.as_deref().map(|password| {
+            let of_metrics = metrics_password.map(|password| first_user(METRICS_USER, &password));
+            Vec::from_iter([first_user(ADMIN, password)].into_iter().chain(of_metrics)).join(";")
+        });
         Ok(Setup { dir, authority, password, first_users })
     }
 
@@ -326,6 +336,7 @@ impl Setup {
             ("sasl.enabled.mechanisms", "SCRAM-SHA-512,SCRAM-SHA-256"),
             ("authorizer.class.name", STANDARD_AUTHORIZER),
             ("super.users", &format!("User:{ADMIN};User:{}", authority::NODES)),
+            ("metrics.readers", &format!("User:{METRICS_USER}")),
         ];
 
         let users = self.first_users.clone().map(|users| ("initial.scram.users", users));
@@ -333,13 +344,13 @@ impl Setup {
     }
 }
 
-/// The administrator, as `initial.scram.users` names a user without showing the password.
-fn first_user(password: &str) -> String {
+/// A user, as `initial.scram.users` names it without showing the password.
+fn first_user(name: &str, password: &str) -> String {
     let salt = scram::random_text(rand::random);
     let salted = HASH.stretch(password.as_bytes(), salt.as_bytes(), ITERATIONS);
     let salted = STANDARD.encode(salted.expose());
     let salt = STANDARD.encode(salt);
-    format!("{}=[name={ADMIN},salt={salt},saltedpassword={salted}]", HASH.name())
+    format!("{}=[name={name},salt={salt},saltedpassword={salted}]", HASH.name())
 }
 
 pub fn properties(options: &[(&str, String)]) -> String {

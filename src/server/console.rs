@@ -186,6 +186,7 @@ impl Console {
         let user = facts
             .gate
             .admit(&request, logged_in, |certificate| backend.user_of_certificate(certificate))?;
+        user.iter().try_for_each(|user| facts.gate.check_console(&request, user))?;
         match (request.head.method.as_str(), request.path()) {
             ("GET", "/api/session") => return Ok(ok(&self.describe(&facts, user.as_ref()))),
             ("POST", "/api/session") => return self.sessions.log_in(&*backend, &request).await,

@@ -17,6 +17,9 @@ use crate::single_broker::process::Process;
 /// The flag with which a command logs in to a secure node as its super user.
 pub const ADMIN: &str = "--command-config security/admin.properties";
 
+/// The flag with the options that `security init` has written.
+pub const SECURE_NODE: &str = "--config security/node1/server.properties";
+
 /// Flags of a node whose clients may do everything with a resource until it has an ACL.
 pub const OPEN_ACLS: &str = "-D allow.everyone.if.no.acl.found=true \
     -D authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
@@ -24,6 +27,14 @@ pub const OPEN_ACLS: &str = "-D allow.everyone.if.no.acl.found=true \
 /// Each partition of an internal topic takes time to create.
 const FEW_PARTITIONS: &str = "-D offsets.topic.num.partitions=1 \
     -D share.coordinator.state.topic.num.partitions=1";
+
+/// The flags with which a command logs in to a secure node.
+pub fn scram(user: &str, password: &str) -> String {
+    format!(
+        "-X security.protocol=SASL_SSL -X ssl.ca.location=security/ca.pem \
+         -X sasl.mechanism=SCRAM-SHA-512 -X sasl.username={user} -X sasl.password={password}"
+    )
+}
 
 pub struct Machine {
     /// Before `dir`, so that it ends before its files are removed.
@@ -70,9 +81,13 @@ impl Machine {
     /// As `ottla security init` sets it up: SCRAM over TLS for clients, certificates for nodes, and ACLs.
     pub fn with_secure_node() -> Machine {
         let mut machine = Machine::new();
-        machine.run(&format!("security init --node {}", machine.address()));
-        machine.serve("--config security/node1/server.properties --cluster-id secure");
+        machine.start_secure("");
         machine
+    }
+
+    pub fn start_secure(&mut self, flags: &str) {
+        self.run(&format!("security init --node {}", self.address()));
+        self.serve(&format!("{SECURE_NODE} --cluster-id secure {flags}"));
     }
 
     /// The flags for node `id` of a cluster. Its quorum is for the caller to name.
@@ -149,6 +164,15 @@ impl Machine {
     /// The URL of the directory `store`.
     pub fn store(&self) -> String {
         format!("file://{}", self.path("store").display())
+    }
+
+    /// The flags of a node that makes a restore point only when it is asked to.
+    pub fn backup_flags(&self) -> String {
+        format!(
+            "-D object.store.url={} -D backup.enable=true -D backup.interval.ms=3600000 \
+             -D backup.hold.max.ms=10000",
+            self.store()
+        )
     }
 
     /// The output of a command that succeeds.

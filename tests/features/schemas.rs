@@ -439,16 +439,17 @@ fn an_import_fills_the_cluster_although_the_properties_name_its_source() {
 }
 
 #[test]
-fn the_registry_answers_containers_and_their_start_scripts_but_no_web_site() {
+fn the_registry_answers_addresses_and_start_scripts_but_no_web_site() {
     let machine = Machine::with_open_node(LISTEN);
     let head = machine.registry("HEAD /subjects", &[], "");
     assert_eq!((head.status, head.body.as_str()), (200, ""));
 
     let named = |host| machine.registry("GET /subjects", &[&format!("Host: {host}:8081")], "");
-    for host in ["schema-registry", "shop_registry_1", "192.0.2.7", "[2001:db8::7]"] {
+    for host in ["localhost", "192.0.2.7", "[2001:db8::7]"] {
         assert_eq!(named(host).json(), json!([]), "{host}");
     }
-    for host in ["www.example.com", "example.", "192.0.2.7.example.com"] {
+    // No container calls another on loopback, so there a name without a dot is that of a web site.
+    for host in ["intranet", "www.example.com", "example.", "192.0.2.7.example.com"] {
         named(host).refuses(403, "console.hosts");
     }
 }

@@ -58,8 +58,11 @@ security:
   adminSecret: ""
   # Further ones, such as User:alice.
   superUsers: []
-  # TLS on port 8092, which a login to the console from another machine needs. Metrics are then served by HTTPS, too.
-  https: false
+  # A Secret whose key `password` is the first password of the user `metrics`, who may only read the metrics.
+  # Empty: the chart makes one, named after the release with -metrics at its end.
+  metricsSecret: ""
+  # TLS on port 8092. Without it no other machine can log in, and so Prometheus gets no metrics.
+  https: true
 
 # The REST API of the schema registry, on port 8081 of the Service. With security.enabled it has TLS and logins.
 schemaRegistry:

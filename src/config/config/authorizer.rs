@@ -30,7 +30,7 @@ impl OptionValue for AuthorizerClass {
     }
 }
 
-/// `super.users`: principals between semicolons, because the name of a certificate holds commas.
+/// `super.users` and `metrics.users`: principals between semicolons, because the name of a certificate holds commas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SuperUsers(pub Vec<String>);
 

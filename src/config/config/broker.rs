@@ -85,13 +85,16 @@ options! {
     console_enable: bool = "true" in any(), "console.enable", ReadOnly;
     /// Whether the web console refuses all changes, whatever its user may do.
     console_read_only: bool = "false" in any(), "console.read.only", ReadOnly;
-    /// The names and addresses that browsers may use for the console, besides localhost, the advertised hosts and the
+    /// The names and addresses that requests over HTTP may use, besides localhost, the advertised hosts and the
     /// node's own address.
     console_hosts: Vec<String> = "" in any(), "console.hosts", ReadOnly;
     /// The most cores that this node gives to the web console and its searches.
     console_threads: i32 = "1" in at_least(1), "console.threads", ReadOnly;
     /// The most series about topics, partitions, groups and clients in /metrics. Further ones are dropped.
     metrics_series_max: i32 = "500000" in at_least(0), "metrics.series.max", ClusterWide;
+    /// The principals that may read /metrics without Describe on the cluster, with semicolons between them.
+    /// With User:ANONYMOUS among them, it needs no login.
+    metrics_readers: SuperUsers = "" in any(), "metrics.readers", ReadOnly;
     /// With org.apache.kafka.metadata.authorizer.StandardAuthorizer the ACLs decide what a client may do.
     /// Without it every client may do everything.
     authorizer_class_name: AuthorizerClass = "" in any(), "authorizer.class.name", ReadOnly;

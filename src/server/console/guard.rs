@@ -25,9 +25,20 @@ impl Guard {
         if check_origin(request).is_err() {
             return Some("the request comes from another web page");
         }
-        let is_foreign =
-            !needs_login && may_be_web_site(&host_of(request)) && self.check_host(request).is_err();
+        let is_foreign = !needs_login && self.may_be_from_web_page(request);
         is_foreign.then_some("without logins the registry does not answer to this host name: add it to console.hosts")
+    }
+
+    /// Whether the request names a host that a stranger's name server could point at this node.
+    ///
+    /// No name server answers for an address. One of the local network can answer for a name without
+    /// a dot, which is also how containers call each other. That matters only on loopback, because
+    /// its owner reaches any other address without a web page.
+    pub(crate) fn may_be_from_web_page(&self, request: &Request) -> bool {
+        let host = host_of(request);
+        let is_on_loopback = request.local.ip().to_canonical().is_loopback();
+        let is_of_container = !host.is_empty() && !host.contains('.') && !is_on_loopback;
+        host.parse::<IpAddr>().is_err() && !is_of_container && self.check_host(request).is_err()
     }
 
     /// A page of another name could have that name resolve to this machine.
@@ -50,12 +61,6 @@ fn host_of(request: &Request) -> String {
     let text = header(request, HOST.as_str()).filter(|text| !text.contains('@'));
     let authority = text.and_then(|text| text.parse::<Authority>().ok());
     authority.map_or_else(String::new, |named| named.host().trim_matches(['[', ']']).to_owned())
-}
-
-/// Whether a stranger's DNS could answer for `host`. It cannot for an address, or for a name
-/// without a dot, which is how containers call each other.
-fn may_be_web_site(host: &str) -> bool {
-    host.is_empty() || (host.contains('.') && host.parse::<IpAddr>().is_err())
 }
 
 /// The scheme is not compared, because a proxy may end TLS.
@@ -120,5 +125,19 @@ mod tests {
             assert!(!is_answered(foreign), "{foreign}");
         }
         assert!(guard.check_host(&request("10.0.0.1:1", &[])).is_err());
+    }
+
+    #[test]
+    fn programs_may_use_any_address_and_the_name_of_a_container() {
+        let guard = Guard { hosts: vec!["one.example.com".into()], is_read_only: false };
+        let is_refused =
+            |local, host| guard.may_be_from_web_page(&request(local, &[("host", host)]));
+
+        for own in ["one.example.com", "192.0.2.1:1", "[2001:db8::1]:1", "ottla:8092", "localhost"]
+        {
+            assert!(!is_refused("10.0.0.1:1", own), "{own}");
+        }
+        assert!(is_refused("10.0.0.1:1", "www.example.com") && is_refused("10.0.0.1:1", ""));
+        assert!(is_refused("127.0.0.1:1", "intranet:8092"));
     }
 }

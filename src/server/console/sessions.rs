@@ -33,7 +33,7 @@ pub(crate) struct User {
     pub principal: Principal,
     /// When the login ends, in milliseconds since 1970.
     pub end_ms: i64,
-    /// Whether its account was deleted since.
+    /// Whether its account was deleted since, or has got another password.
     pub is_revoked: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
@@ -51,6 +51,12 @@ pub(super) struct Sessions {
     attempts: Budget,
 }
 
+impl User {
+    pub fn is_valid(&self, now_ms: i64) -> bool {
+        now_ms < self.end_ms && !(self.is_revoked)()
+    }
+}
+
 impl Sessions {
     pub fn new() -> Sessions {
         Sessions {
@@ -64,7 +70,7 @@ impl Sessions {
     pub fn user(&self, backend: &dyn Backend, request: &Request) -> Option<Principal> {
         let open = self.open();
         let user = open.get(&cookie(request)?)?;
-        (backend.now_ms() < user.end_ms && !(user.is_revoked)()).then(|| user.principal.clone())
+        user.is_valid(backend.now_ms()).then(|| user.principal.clone())
     }
 
     pub async fn log_in(&self, backend: &dyn Backend, request: &Request) -> Outcome<Response> {

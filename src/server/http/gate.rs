@@ -1,6 +1,6 @@
 //! What a request must bring before a service over HTTP acts for it: all that one Kafka listener demands.
 //!
-//! Health checks and metrics act for nobody, and do not pass here.
+//! Health checks name nothing, and do not pass here.
 
 use std::net::IpAddr;
 
@@ -36,6 +36,10 @@ pub(crate) enum Closed {
         "this port serves only the addresses of this node's Kafka listener for clients, unless http.client.listener names one with a login"
     )]
     OtherAddress,
+    #[error(
+        "without a login the console serves only this machine. To serve all who reach this port, name the Kafka listener for clients in http.client.listener"
+    )]
+    OtherMachine,
 }
 
 impl Gate {
@@ -69,6 +73,14 @@ impl Gate {
             .or_else(|| certificate.filter(|_| self.certificate_names_user).and_then(user_of));
         Ok(named.or_else(|| (!self.needs_login).then(Principal::anonymous)))
     }
+
+    /// For the console, after `admit`. Its port is also that of the metrics, so it may be open to
+    /// machines that a firewall keeps away from Kafka's port.
+    pub fn check_console(&self, request: &Request, user: &Principal) -> Result<(), Closed> {
+        let is_local = request.peer.ip().to_canonical().is_loopback();
+        let is_served = is_local || self.is_named || !user.is_anonymous();
+        is_served.then_some(()).ok_or(Closed::OtherMachine)
+    }
 }
 
 /// Whether nobody on the network can read the request. A proxy on this machine may have ended TLS.
@@ -81,20 +93,24 @@ pub(crate) fn check_private(request: &Request) -> Result<(), Closed> {
 mod tests {
     use super::*;
 
-    fn admit(
-        gate: &Gate,
-        at: &str,
-        certificate: Option<&str>,
-        login: Option<&str>,
-    ) -> Result<Option<String>, Closed> {
-        let request = Request {
+    fn request(at: &str, certificate: Option<&str>) -> Request {
+        Request {
             head: hyper::Request::new(()).into_parts().0,
             body: Default::default(),
             peer: at.parse().unwrap(),
             local: at.parse().unwrap(),
             is_tls: certificate.is_some(),
             peer_certificate: certificate.map(Vec::from),
-        };
+        }
+    }
+
+    fn admit(
+        gate: &Gate,
+        at: &str,
+        certificate: Option<&str>,
+        login: Option<&str>,
+    ) -> Result<Option<String>, Closed> {
+        let request = request(at, certificate);
         let user =
             gate.admit(&request, login.map(Principal::user), |_| certificate.map(Principal::user))?;
         Ok(user.map(|user| user.name().to_owned()))
@@ -132,6 +148,17 @@ mod tests {
         assert!(is_served("[::ffff:10.0.0.1]:1", "10.0.0.1", false));
         assert!(is_served("10.0.0.1:1", "0.0.0.0", false));
         assert!(is_served("127.0.0.1:1", "10.0.0.1", false));
+    }
+
+    #[test]
+    fn the_console_serves_another_machine_without_a_login_only_if_the_listener_is_named() {
+        let is_served = |is_named, at, user: &Principal| {
+            Gate { is_named, ..Gate::default() }.check_console(&request(at, None), user).is_ok()
+        };
+        assert!(!is_served(false, "10.0.0.1:1", &Principal::anonymous()));
+        assert!(is_served(true, "10.0.0.1:1", &Principal::anonymous()));
+        assert!(is_served(false, "127.0.0.1:1", &Principal::anonymous()));
+        assert!(is_served(false, "10.0.0.1:1", &Principal::user("shop")));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //!
 //! A replica that has joined once is never waited for again: a broker that falls behind later must stay ready.
 
+use crate::admin::words::plural;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::topic::PartitionRegistration;
 use crate::types::{NodeId, Offset, TopicIdPartition};
@@ -48,17 +49,16 @@ impl CatchUp {
 
     /// A partition without a leader is not waited for. Its leader may be the node that starts once this one is ready.
     fn describe(&self, image: &MetadataImage) -> Option<String> {
-        let mut copying = self.behind.iter().filter_map(|&(id, index)| {
-            let topic = image.topic_by_id(id)?;
-            let has_leader = topic.partition(index)?.serving_leader().is_some();
-            has_leader.then_some((&topic.name, index))
-        });
-        let (topic, index) = copying.next()?;
+        let is_copied = |(id, index): &&TopicIdPartition| {
+            image
+                .partition(*id, *index)
+                .is_some_and(|partition| partition.serving_leader().is_some())
+        };
 
-        Some(match copying.count() {
-            0 => format!("catching up: not in the ISR of {topic}-{index}"),
-            more => format!("catching up: not in the ISR of {topic}-{index} and {more} more"),
-        })
+        // Anybody can read this answer, so it names no topic.
+        let count = self.behind.iter().filter(is_copied).count();
+        (count > 0)
+            .then(|| format!("catching up: not in the ISR of {}", plural(count, "partition")))
     }
 }
 
@@ -107,10 +107,10 @@ mod tests {
     fn each_replica_is_waited_for_until_it_has_joined_once() {
         let restarted = image(1, vec![with_isr(&[OTHER]), with_isr(&[OTHER])]);
         let mut catch_up = CatchUp::new(OWN, &restarted);
-        assert!(catch_up.on_image(&restarted).unwrap().ends_with("orders-0 and 1 more"));
+        assert!(catch_up.on_image(&restarted).unwrap().ends_with("of 2 partitions"));
 
         let first_joined = image(2, vec![with_isr(&[OTHER, OWN]), with_isr(&[OTHER])]);
-        assert!(catch_up.on_image(&first_joined).unwrap().ends_with("orders-1"));
+        assert!(catch_up.on_image(&first_joined).unwrap().ends_with("of 1 partition"));
 
         let first_fell_behind = image(3, vec![with_isr(&[OTHER]), with_isr(&[OTHER, OWN])]);
         assert_eq!(catch_up.on_image(&first_fell_behind), None);

@@ -15,6 +15,7 @@ use super::console::{self, ConsoleSettings, NodeBackend};
 use super::gauges::Gauges;
 use super::health::{CatchUpCheck, Health, Stage};
 use super::logins::Logins;
+use super::metrics_gate::MetricsGate;
 use super::node::Ready;
 use super::registry::RegistryListener;
 use super::scrape::Scraper;
@@ -76,10 +77,17 @@ pub(super) struct Monitor {
     scraper: Arc<Scraper>,
     router: Router,
     server: OnceLock<HttpServer>,
-    console: OnceLock<(Arc<Console>, ConsoleSettings)>,
+    pages: OnceLock<Pages>,
     registry: OnceLock<Registry>,
     /// It is logged when the node serves, so that a start that fails still has one line.
     default_failure: OnceLock<ListenError>,
+}
+
+/// What the HTTP listener serves behind the gate.
+struct Pages {
+    settings: ConsoleSettings,
+    metrics: Arc<MetricsGate>,
+    console: Option<Arc<Console>>,
 }
 
 struct Registry {
@@ -122,17 +130,16 @@ impl Monitor {
     pub(super) fn new(env: &DynEnv, supervisor: Supervisor) -> Monitor {
         let health = supervisor.readiness.0.clone();
         let scraper = Scraper::new(env, health.clone());
-        let (router, server, console, default_failure) = Default::default();
         Monitor {
             env: env.clone(),
             supervisor,
             health,
             scraper,
-            router,
-            server,
-            console,
+            router: Router::default(),
+            server: OnceLock::new(),
+            pages: OnceLock::new(),
             registry: OnceLock::new(),
-            default_failure,
+            default_failure: OnceLock::new(),
         }
     }
 
@@ -207,11 +214,19 @@ impl Monitor {
         let listener = configured.or(self.supervisor.default_http.as_ref());
         let Some(HttpListener::On { at, is_tls }) = listener else { return Ok(()) };
         let at = Endpoint { listener: HTTP_NAME.to_owned(), ..at.clone() };
-        if start.config.console_enable {
-            let console = Arc::new(Console::new(console::guard(start, &at.host)));
-            self.console.get_or_init(|| (console.clone(), ConsoleSettings::of(start, stores)));
+
+        let guard = || console::guard(start, &at.host);
+        let pages = self.pages.get_or_init(|| Pages {
+            settings: ConsoleSettings::of(start, stores),
+            metrics: Arc::new(MetricsGate::new(guard(), self.scraper.clone())),
+            console: start.config.console_enable.then(|| Arc::new(Console::new(guard()))),
+        });
+        let metrics = pages.metrics.clone();
+        self.router.add("/metrics", move |request| metrics.clone().respond(request));
+        if let Some(console) = pages.console.clone() {
             self.router.add_prefix("/", move |request| console.clone().respond(request));
         }
+
         let tls = self.handshakes(stores, *is_tls);
         match self.listen_at(&start.listeners, &at, tls).await {
             Err(error) if configured.is_none() => {
@@ -231,13 +246,14 @@ impl Monitor {
         let is_tls = tls.is_some();
         let bound = self.open(listeners, at).await?;
         self.supervisor.http.get_or_init(|| HttpAddress { bound: bound.addresses()[0], is_tls });
-        let (live, health, scraper) =
-            (self.health.clone(), self.health.clone(), self.scraper.clone());
-        self.router.add("/livez", move |request| ready(live.livez(&request)));
+
+        let health = self.health.clone();
+        self.router.add("/livez", move |request| ready(health.livez(&request)));
+        let health = self.health.clone();
         self.router.add("/readyz", move |request| ready(health.readyz(&request)));
         let health = self.health.clone();
         self.router.add("/readyz/caught-up", move |request| ready(health.caught_up(&request)));
-        self.router.add("/metrics", move |request| scraper.clone().respond(request));
+
         self.server.get_or_init(|| {
             HttpServer::start(
                 &self.env,
@@ -290,8 +306,10 @@ impl Monitor {
         let backend = |settings: &ConsoleSettings| {
             NodeBackend::new(broker, (logins, &self.health), settings.clone(), &ready.bound)
         };
-        if let Some((console, settings)) = self.console.get() {
-            console.on_ready(Arc::new(backend(settings)));
+        if let Some(Pages { settings, metrics, console }) = self.pages.get() {
+            let backend = Arc::new(backend(settings));
+            metrics.on_ready(backend.clone());
+            console.iter().for_each(|console| console.on_ready(backend.clone()));
         }
         if let Some(registry) = self.registry.get() {
             registry.listener.on_ready(backend(&registry.settings));
@@ -345,9 +363,11 @@ fn problems(broker: &Broker, stage: Stage) -> Vec<String> {
         let has_data = |path: &std::path::Path| {
             settings.config.data_dirs().iter().any(|dir| path == std::path::Path::new(dir))
         };
-        let of_data = broker.directories().iter().filter(|it| has_data(it.files.path()));
-        let offline: Option<Vec<_>> = of_data.map(|it| it.flusher.offline()).collect();
-        problems.extend(offline.into_iter().flatten().map(ToString::to_string));
+        let mut of_data = broker.directories().iter().filter(|it| has_data(it.files.path()));
+        // The error of a directory may name a topic, and anybody can read this answer.
+        if of_data.all(|directory| directory.flusher.offline().is_some()) {
+            problems.push("each log directory is offline: see `ottla cluster health`".to_owned());
+        }
     }
     problems
 }

@@ -1,32 +1,19 @@
 //! The listener of the schema registry: it admits a request as the console does, and passes it to `coordination/schemas`.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, OnceLock};
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use hyper::StatusCode;
-use hyper::header::{AUTHORIZATION, HeaderValue, WWW_AUTHENTICATE};
-use ring::digest::{SHA256, digest};
 
 use super::console::NodeBackend;
+use super::header_logins::{self, HeaderLogins, NotAdmitted};
 use crate::api::offloaded::poll_offloaded;
-use crate::console::Backend;
 use crate::console::guard::Guard;
-use crate::console::sessions::{Proof, User as Login};
 use crate::coordination::schemas::User;
-use crate::http::gate::{self, Closed};
 use crate::http::message::{self, Body, Request, Response};
 use crate::schema::rest::{CONTENT_TYPE, Call, Error, Method, Reply, code};
-use crate::security::budget::{
-    Budget, CONSOLE_ATTEMPTS, REGISTRY_LOGINS, REGISTRY_REQUESTS, Spender,
-};
+use crate::security::budget::{Budget, REGISTRY_REQUESTS};
 use crate::security::principal::Principal;
-use crate::security::secret::Secret;
 
-/// Each request has its password, whose check takes milliseconds. An old password works for so long after its change.
-const LOGIN_KEPT_MS: i64 = 30_000;
-const LOGINS_MAX: usize = 4096;
 /// A larger body is read on another thread.
 const INLINE_BODY_BYTES_MAX: usize = 64 << 10;
 
@@ -34,10 +21,7 @@ pub(super) struct RegistryListener {
     guard: Guard,
     /// Set when the node serves.
     backend: OnceLock<NodeBackend>,
-    /// By the hash of the header.
-    logins: Mutex<BTreeMap<Vec<u8>, Login>>,
-    waiting_logins: Budget,
-    attempts: Budget,
+    logins: HeaderLogins,
     requests: Budget,
 }
 
@@ -46,9 +30,7 @@ impl RegistryListener {
         RegistryListener {
             guard,
             backend: OnceLock::new(),
-            logins: Mutex::default(),
-            waiting_logins: Budget::new(REGISTRY_LOGINS),
-            attempts: Budget::new(CONSOLE_ATTEMPTS),
+            logins: HeaderLogins::new(),
             requests: Budget::new(REGISTRY_REQUESTS),
         }
     }
@@ -68,9 +50,7 @@ impl RegistryListener {
         let json = serde_json::to_string(&error).expect("it is a number and a text");
         let mut response = message::response(status, CONTENT_TYPE, Body::full(json));
         if status == StatusCode::UNAUTHORIZED {
-            response
-                .headers_mut()
-                .insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"ottla\""));
+            header_logins::ask_for_login(&mut response);
         }
         response
     }
@@ -83,10 +63,7 @@ impl RegistryListener {
         let user =
             User { principal: self.admit(backend, &request).await?, host: request.peer.ip() };
         let spender = user.spender();
-        let _turn = self
-            .requests
-            .try_take(&spender)
-            .ok_or_else(|| busy("requests", REGISTRY_REQUESTS.each))?;
+        let _turn = self.requests.try_take(&spender).ok_or_else(busy)?;
 
         let call = call_of(&request)?;
         let broker = backend.broker();
@@ -101,105 +78,26 @@ impl RegistryListener {
 
     async fn admit(&self, backend: &NodeBackend, request: &Request) -> Result<Principal, Error> {
         let gate = backend.gate();
-        let closed = |closed: Closed| {
-            Error::new(code::NOT_ALLOWED, closed.to_string().replace("--http", "--schema-registry"))
-        };
         if let Some(why) = self.guard.refusal(request, gate.needs_login) {
             return Err(Error::new(code::NOT_ALLOWED, why));
         }
 
-        // Clients send a password also where none is needed.
-        let header = request
-            .head
-            .headers
-            .get(AUTHORIZATION)
-            .filter(|_| gate.needs_login && backend.takes_logins());
-        let mut logged_in = None;
-        if let Some(header) = header {
-            gate::check_private(request).map_err(closed)?;
-            logged_in = Some(self.log_in(backend, request, header.as_bytes()).await?);
-        }
-
-        let user =
-            gate.admit(request, logged_in, |certificate| backend.user_of_certificate(certificate));
-        user.map_err(closed)?.ok_or_else(|| {
-            Error::new(
-                code::NO_LOGIN,
-                "log in as on the Kafka listener: by Basic, by Bearer or by a certificate",
-            )
+        self.logins.admit(backend, &gate, request).await.map_err(|refusal| {
+            let code = match refusal {
+                NotAdmitted::Closed(_) => code::NOT_ALLOWED,
+                NotAdmitted::NoLogin | NotAdmitted::Refused => code::NO_LOGIN,
+                NotAdmitted::Busy => code::BUSY,
+            };
+            Error::new(code, refusal.to_string().replace("--http", "--schema-registry"))
         })
     }
-
-    async fn log_in(
-        &self,
-        backend: &NodeBackend,
-        request: &Request,
-        header: &[u8],
-    ) -> Result<Principal, Error> {
-        let key = digest(&SHA256, header).as_ref().to_vec();
-        let kept = || {
-            let logins = self.logins();
-            let login = logins
-                .get(&key)
-                .filter(|login| backend.now_ms() < login.end_ms && !(login.is_revoked)());
-            login.map(|login| login.principal.clone())
-        };
-        if let Some(principal) = kept() {
-            return Ok(principal);
-        }
-
-        let spender = Spender::at(request.peer.ip());
-        let _place = self
-            .waiting_logins
-            .try_take(&spender)
-            .ok_or_else(|| busy("logins", REGISTRY_LOGINS.each))?;
-        let _turn = self.attempts.take(&spender).await;
-        // Another request may have brought the same password.
-        if let Some(principal) = kept() {
-            return Ok(principal);
-        }
-
-        let refused = || Error::new(code::NO_LOGIN, "the login was refused");
-        let mut login = backend
-            .log_in(proof_of(header).ok_or_else(refused)?, request.peer.ip())
-            .await
-            .ok_or_else(refused)?;
-        let now_ms = backend.now_ms();
-        login.end_ms = login.end_ms.min(now_ms + LOGIN_KEPT_MS);
-        let principal = login.principal.clone();
-
-        let mut logins = self.logins();
-        if logins.len() >= LOGINS_MAX {
-            logins.retain(|_, login| now_ms < login.end_ms);
-        }
-        if logins.len() < LOGINS_MAX {
-            logins.insert(key, login);
-        }
-        Ok(principal)
-    }
-
-    fn logins(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, Login>> {
-        self.logins.lock().expect("nothing panics while it holds them")
-    }
 }
 
-fn busy(what: &str, count: usize) -> Error {
-    Error::new(
-        code::BUSY,
-        format!("this node serves {count} {what} of one peer at a time: retry in a moment"),
-    )
-}
-
-fn proof_of(header: &[u8]) -> Option<Proof> {
-    let (scheme, value) = std::str::from_utf8(header).ok()?.trim().split_once(' ')?;
-    if scheme.eq_ignore_ascii_case("Bearer") {
-        return Some(Proof::Token(Secret::new(value.trim())));
-    }
-
-    let pair =
-        STANDARD.decode(value.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("Basic"))?;
-    let (user, password) = std::str::from_utf8(&pair).ok()?.split_once(':')?;
-    Some(Proof::Password { user: user.to_owned(), password: Secret::new(password) })
+fn busy() -> Error {
+    let count = REGISTRY_REQUESTS.each;
+    let line =
+        format!("this node serves {count} requests of one peer at a time: retry in a moment");
+    Error::new(code::BUSY, line)
 }
 
 fn call_of(request: &Request) -> Result<Call, Error> {

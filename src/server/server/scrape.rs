@@ -3,13 +3,11 @@
 //! **Invariant.** However many requests come, scrapes take a bounded part of one core, and a bounded number of
 //! their results is in memory.
 
-use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper::StatusCode;
 use ottla_base::warn;
 use tokio::sync::oneshot;
 
@@ -19,8 +17,7 @@ use crate::broker::metrics::{self, Gathered, History};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::erased::DynEnv;
-use crate::http::message::{Body, Request, Response, response};
-use crate::metrics::exposition::{CONTENT_TYPE, Exposition, Kind, Labels};
+use crate::metrics::exposition::{Exposition, Kind, Labels};
 use crate::types::Instant;
 
 /// After a scrape the next one waits so many times as long as that took, but at most `PAUSE_MAX`.
@@ -68,17 +65,15 @@ impl Scraper {
         self.broker.get_or_init(|| broker.clone());
     }
 
-    pub(super) fn respond(
-        self: Arc<Self>,
-        request: Request,
-    ) -> Pin<Box<dyn Future<Output = Response> + Send>> {
-        Box::pin(async move {
-            if let Some(refusal) = request.refuse_unless_get() {
-                return refusal;
-            }
-            let text = Bytes::from_owner(SharedText(self.text().await));
-            response(StatusCode::OK, CONTENT_TYPE, Body::full(text))
-        })
+    pub(super) async fn bytes(self: Arc<Self>) -> Bytes {
+        Bytes::from_owner(SharedText(self.text().await))
+    }
+
+    /// The series that say whether the node is ready.
+    pub(super) fn without_names(&self) -> Vec<u8> {
+        let mut out = Exposition::with_capacity(0);
+        self.write_readiness(&mut out);
+        out.finish()
     }
 
     pub(super) async fn text(self: Arc<Self>) -> Arc<Vec<u8>> {
@@ -113,13 +108,17 @@ impl Scraper {
 
     fn scrape(&self, gathered: Option<&Gathered>, state: &mut State) -> Vec<u8> {
         let mut out = Exposition::with_capacity(state.last_bytes + state.last_bytes / 16);
-        out.family("ottla_build_info", Kind::Gauge, "The version of this node.");
-        out.sample(&Labels::new().with("version", env!("CARGO_PKG_VERSION")), 1);
-        out.gauge("ottla_ready", "1 if /readyz answers 200.", self.health.reasons().is_empty());
+        self.write_readiness(&mut out);
         if let Some((broker, gathered)) = self.broker.get().zip(gathered) {
             metrics::write(broker, gathered, &mut state.history, &mut out);
         }
         state.finish(out)
+    }
+
+    fn write_readiness(&self, out: &mut Exposition) {
+        out.family("ottla_build_info", Kind::Gauge, "The version of this node.");
+        out.sample(&Labels::new().with("version", env!("CARGO_PKG_VERSION")), 1);
+        out.gauge("ottla_ready", "1 if /readyz answers 200.", self.health.reasons().is_empty());
     }
 }
 

@@ -13,7 +13,7 @@ use ottla_admin::mirror::{Settings, following};
 use ottla_admin::words::{examples, plural};
 use ottla_base::env::Env;
 use ottla_base::env::net::Net;
-use ottla_base::metrics::exposition::{Exposition, Kind, Labels};
+use ottla_base::metrics::exposition::Exposition;
 use ottla_base::types::Instant;
 use ottla_client::client::web::metrics_page;
 use ottla_config::config::listener::parse_address;
@@ -283,9 +283,9 @@ fn metrics(progress: &Progress, started_ms: i64, now_ms: i64) -> Vec<u8> {
         (now_ms - progress.round_ms.unwrap_or(started_ms)) as f64 / 1000.0,
     );
 
-    out.family("ottla_mirror_lag_offsets", Kind::Gauge, "Offsets that the copy of a topic lacks.");
-    for (topic, lag) in &progress.lags {
-        lag.iter().for_each(|lag| out.sample(&Labels::new().with("topic", topic), *lag));
+    // This page has no login, so it names no topic. An unknown lag is no sample.
+    if let Some(lag) = progress.lags.values().copied().sum::<Option<i64>>() {
+        out.gauge("ottla_mirror_lag_offsets", "Offsets that the copies lack, in all topics.", lag);
     }
     out.finish()
 }

@@ -17,7 +17,7 @@
   {{- if and .enabled (not (and .tlsSecret .adminSecret)) }}
     {{- fail "security.enabled needs security.tlsSecret and security.adminSecret" }}
   {{- end }}
-  {{- if and (not .enabled) (or .tlsSecret .adminSecret .superUsers .https) }}
+  {{- if and (not .enabled) (or .tlsSecret .adminSecret .metricsSecret .superUsers) }}
     {{- fail "the values under security protect nothing without security.enabled=true" }}
   {{- end }}
 {{- end }}

@@ -15,7 +15,12 @@
 
 {{/* The scheme of port 8092. */}}
 {{- define "ottla.scheme" -}}
-{{ if .Values.security.https }}https{{ else }}http{{ end }}
+{{ if and .Values.security.enabled .Values.security.https }}https{{ else }}http{{ end }}
+{{- end }}
+
+{{/* The Secret with the password of the user `metrics`. */}}
+{{- define "ottla.metricsSecret" -}}
+{{ .Values.security.metricsSecret | default (print (include "ottla.name" .) "-metrics") }}
 {{- end }}
 
 {{- define "ottla.labels" -}}

@@ -32,6 +32,7 @@
 {{- define "ottla.defaultOptions" }}
 {{- if .Values.security.enabled }}
 sasl.enabled.mechanisms: SCRAM-SHA-512,SCRAM-SHA-256
+metrics.readers: User:metrics
 {{- end }}
 {{- if (.Values.schemaRegistry).enabled }}
 {{- $service := printf "%s.%s" (include "ottla.name" .) .Release.Namespace }}
@@ -44,7 +45,7 @@ console.hosts: {{ include "ottla.name" . }},{{ $service }},{{ $service }}.svc,{{
 {{- define "ottla.fixedOptions" }}
 # Below the mount point, which may have a lost+found.
 log.dirs: /var/lib/ottla/data
-http.listener: {{ if .Values.security.https }}https://{{ end }}0.0.0.0:8092
+http.listener: {{ if eq (include "ottla.scheme" .) "https" }}https://{{ end }}0.0.0.0:8092
 {{- /* After `helm upgrade --reuse-values` from an older chart, schemaRegistry is absent. */}}
 {{- if (.Values.schemaRegistry).enabled }}
 schema.registry.listener: {{ if .Values.security.enabled }}https://{{ end }}0.0.0.0:8081
@@ -63,7 +64,7 @@ ssl.truststore.location: /etc/ottla/tls/ca.crt
 ssl.client.auth: required
 authorizer.class.name: org.apache.kafka.metadata.authorizer.StandardAuthorizer
 super.users: {{ concat (list "User:admin" (print "User:" .nodeSubject)) .superUsers | join ";" | quote }}
-initial.scram.users: SCRAM-SHA-512=[name=admin,password="${env:ADMIN_PASSWORD}"]
+initial.scram.users: SCRAM-SHA-512=[name=admin,password="${env:ADMIN_PASSWORD}"];SCRAM-SHA-512=[name=metrics,password="${env:METRICS_PASSWORD}"]
 {{- else }}
 listener.security.protocol.map: CLIENT:PLAINTEXT,EXTERNAL:PLAINTEXT,CONTROLLER:PLAINTEXT,INTERNAL:PLAINTEXT
 {{- end }}

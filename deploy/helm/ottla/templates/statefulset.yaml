@@ -28,7 +28,7 @@ spec:
         {{- $files := (include (print .Template.BasePath "/configmap.yaml") . | fromYaml).data }}
         # A changed file restarts the pods, but a new machine in the list of racks does not.
         checksum/config: {{ omit $files "racks" | toJson | sha256sum | quote }}
-        {{- if and .Values.security.https (not (hasKey .Values.podAnnotations "prometheus.io/scheme")) }}
+        {{- if and (eq (include "ottla.scheme" .) "https") (not (hasKey .Values.podAnnotations "prometheus.io/scheme")) }}
         prometheus.io/scheme: https
         {{- end }}
         {{- with .Values.podAnnotations }}
@@ -88,6 +88,8 @@ spec:
             {{- if .Values.security.enabled }}
             - name: ADMIN_PASSWORD
               valueFrom: { secretKeyRef: { name: {{ .Values.security.adminSecret | quote }}, key: password } }
+            - name: METRICS_PASSWORD
+              valueFrom: { secretKeyRef: { name: {{ include "ottla.metricsSecret" . | quote }}, key: password } }
             {{- end }}
             {{- with .Values.env }}
             {{- toYaml . | nindent 12 }}
