@@ -354,6 +354,28 @@ def test_a_delegation_token_logs_in_as_its_owner_until_it_is_expired(both):
     assert both.nodes[1].kind == "kafka" or holder.is_closed()
 
 
+@pytest.mark.parametrize("change", [("delete", "--yes"), ("password", "--password-stdin")], ids=lambda change: change[0])
+def test_a_token_ends_with_the_account_or_the_password_that_gave_it(one, change):
+    def token_of(user):
+        one.add_user(user, "secret")
+        peer = one.connect()
+        assert peer.scram(user, "secret")["error_code"] == 0
+        token = peer.ask("CreateDelegationToken", 3, {"owner_principal_type": None, "owner_principal_name": None})
+        wait_until(lambda: logs_in(token))
+        return token
+
+    def logs_in(token):
+        return one.connect().by_token(token)["error_code"] == 0
+
+    leaver = unique("leaver")
+    of_leaver, of_other = token_of(leaver), token_of(unique("other"))
+    login = ["security.protocol=SASL_PLAINTEXT", "sasl.mechanism=PLAIN", "sasl.username=admin", "sasl.password=admin-secret"]
+    ottla("user", *change, leaver, "-b", one.at("SASL"), *(f"-X{setting}" for setting in login), stdin="new")
+
+    wait_until(lambda: not logs_in(of_leaver))
+    assert logs_in(of_other)
+
+
 def test_an_expired_token_is_refused_and_then_removed(new_cluster):
     cluster = new_cluster({"delegation.token.expiry.check.interval.ms": 200}).start()
     alice = cluster.login("alice")

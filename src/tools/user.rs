@@ -48,10 +48,10 @@ enum Command {
     /// Add a user
     #[command(after_help = EXAMPLES, alias = "create")]
     Add(NewPassword),
-    /// Give a user a new password; its connections stay open
+    /// Give a user a new password; its connections stay open, and its console sessions and delegation tokens end
     #[command(after_help = "Examples:\n  ottla user password alice")]
     Password(NewPassword),
-    /// Delete a user, and close its connections; its ACLs, quotas and delegation tokens stay
+    /// Delete a user with its delegation tokens, and close its connections; its ACLs and quotas stay
     #[command(after_help = "Examples:\n  ottla user delete alice --yes")]
     Delete {
         /// The name of the user

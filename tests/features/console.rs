@@ -6,12 +6,19 @@ use ottla::protocol::messages::sync_group_request::{SyncGroupRequest, SyncGroupR
 use ottla::protocol::wire::Text;
 use serde_json::json;
 
-use super::harness::{ADMIN, Machine, OPEN_ACLS};
+use super::harness::{ADMIN, Machine, OPEN_ACLS, Response};
 use crate::single_broker::harness::eventually;
 
 const JSON: &str = "Content-Type: application/json";
 const CREATE: &str = "POST /api/topics";
 const ORDERS: &str = r#"{"name": "orders"}"#;
+
+/// The header with which a browser goes on after this answer to its login.
+pub fn cookie_of(login: &Response) -> String {
+    let mut lines = login.head.lines();
+    let cookie = lines.find_map(|line| line.strip_prefix("set-cookie: ")?.split(';').next());
+    format!("Cookie: {}", cookie.expect("a login sets a cookie"))
+}
 
 #[test]
 fn a_topic_is_created_written_searched_and_deleted() {
@@ -75,9 +82,7 @@ fn the_console_of_a_secure_node_needs_a_login_and_acts_as_its_user() {
     machine.get("/api/topics").refuses(401, "log in first");
     log_in("wrong").refuses(401, "the login was refused");
 
-    let head = log_in("right").head;
-    let cookie = head.lines().find_map(|line| line.strip_prefix("set-cookie: ")?.split(';').next());
-    let cookie = format!("Cookie: {}", cookie.expect("a login sets a cookie"));
+    let cookie = cookie_of(&log_in("right"));
     machine.http("GET /api/topics", &[&format!("{cookie}x")], "").refuses(401, "log in first");
 
     machine.http(CREATE, &[JSON, &cookie], ORDERS).refuses(403, "AUTHORIZATION_FAILED");
@@ -86,6 +91,21 @@ fn the_console_of_a_secure_node_needs_a_login_and_acts_as_its_user() {
 
     machine.http("DELETE /api/session", &[&cookie], "").json();
     machine.http("GET /api/topics", &[&cookie], "").refuses(401, "log in first");
+}
+
+#[test]
+fn a_session_ends_with_the_password_that_began_it() {
+    let machine = Machine::with_secure_node();
+    machine.pipe("leaked", &format!("user add shop --password-stdin {ADMIN}")).succeeds();
+    let form = json!({"user": "shop", "password": "leaked"}).to_string();
+    let cookie = cookie_of(&machine.http("POST /api/session", &[JSON], &form));
+    let status = || machine.http("GET /api/topics", &[&cookie], "").status;
+
+    machine.pipe("other", &format!("user add billing --password-stdin {ADMIN}")).succeeds();
+    assert_eq!(status(), 200);
+
+    machine.pipe("new", &format!("user password shop --password-stdin {ADMIN}")).succeeds();
+    eventually("the session ends", || status() == 401);
 }
 
 #[test]

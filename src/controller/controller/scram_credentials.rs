@@ -1,12 +1,14 @@
 //! AlterUserScramCredentials (key 51), version 0: sets and deletes the SCRAM credentials of users (KIP-554). Pure.
 //!
 //! Each user succeeds or fails by itself. The client has salted the password, so that never comes here.
+//! The delegation tokens of a user end with the credential that may have been used to get them.
 
 use std::collections::BTreeMap;
 
 use crate::controller::api_error::ApiError;
 use crate::controller::context::Context;
 use crate::controller::request::{ControllerError, ControllerRequest, ControllerResult};
+use crate::controller::tokens;
 use crate::controller::topics::BATCH_RECORDS_MAX;
 use crate::metadata::credentials::Credentials;
 use crate::protocol::error::ErrorCode;
@@ -53,11 +55,36 @@ impl ControllerRequest for AlterUserScramCredentialsRequest {
         let results =
             outcomes.iter().map(|(user, outcome)| result(user, outcome.as_ref().err())).collect();
         let response = AlterUserScramCredentialsResponse { throttle_time_ms: 0, results };
-        ControllerResult::new(outcomes.into_values().flatten().collect(), response)
+
+        let changes = Vec::from_iter(outcomes.into_values().flatten());
+        let credentials = &context.image.credentials;
+        let users =
+            changes.iter().filter_map(|change| user_who_loses_password(credentials, change));
+
+        // A long list of records takes several batches. If the controller changes between them, the
+        // request fails with its old password, and is repeated.
+        let mut records = tokens::remove_of_users(context, &users.collect());
+        records.extend(changes);
+        ControllerResult::new(records, response)
     }
 
     fn error_response(&self, error: &ControllerError) -> AlterUserScramCredentialsResponse {
         same_error_for_all(self, &ApiError::from_controller(error))
+    }
+}
+
+/// The user of `change`, if that deletes or replaces a credential.
+fn user_who_loses_password<'a>(
+    credentials: &Credentials,
+    change: &'a MetadataRecord,
+) -> Option<&'a str> {
+    match change {
+        MetadataRecord::RemoveUserScramCredential(removal) => Some(&removal.name),
+        MetadataRecord::UserScramCredential(new) => {
+            let old = credentials.of_user(&new.name, Hash::from_code(new.mechanism)?)?;
+            (**old != *new).then_some(&new.name)
+        }
+        _ => None,
     }
 }
 

@@ -1,6 +1,7 @@
 //! CreateDelegationToken, RenewDelegationToken and ExpireDelegationToken (keys 38 to 40; KIP-48, KIP-373), and the
-//! removal of tokens that have expired. Pure.
+//! removal of tokens that have expired, or whose user has lost its password. Pure.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::controller::context::Context;
@@ -159,6 +160,26 @@ pub(super) fn remove_expired(context: &Context<'_>) -> Vec<MetadataRecord> {
     let tokens = context.image.credentials.tokens.values();
     let expired = tokens.filter(|token| check_unexpired(context, token).is_err());
     expired.take(BATCH_RECORDS_MAX).map(|token| removal(token)).collect()
+}
+
+/// Removes the tokens that these users own, and those that they have requested for others: the
+/// requester was given the token's password.
+pub(super) fn remove_of_users(
+    context: &Context<'_>,
+    users: &BTreeSet<&str>,
+) -> Vec<MetadataRecord> {
+    if users.is_empty() {
+        return Vec::new();
+    }
+
+    let is_among_users = |text: &Text| {
+        let principal = delegation::principal(text);
+        principal.kind() == USER && users.contains(principal.name())
+    };
+    let tokens = context.image.credentials.tokens.values();
+    let of_users =
+        tokens.filter(|token| is_among_users(&token.owner) || is_among_users(&token.requester));
+    of_users.map(|token| removal(token)).collect()
 }
 
 fn caller(context: &Context<'_>) -> Principal {

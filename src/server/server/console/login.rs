@@ -9,10 +9,38 @@ use crate::broker::Broker;
 use crate::console::sessions::{Proof, User};
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::metadata::credentials::{CredentialId, Credentials};
+use crate::protocol::messages::user_scram_credential_record::UserScramCredentialRecord;
 use crate::security::audit::Refusal;
 use crate::security::principal::Principal;
+use crate::security::sasl::scram::Hash;
 use crate::security::sasl::{LoginError, Mechanism, bearer, plain, scram};
 use crate::server::logins::{Exchange, ListenerLogins, LoggedIn, Logins, Step};
+
+/// The credentials that a user of SCRAM had at its login.
+struct ScramAccount {
+    user: Arc<str>,
+    /// One for each of `Hash::ALL`. A new password for any mechanism ends the login.
+    credentials: [Option<Arc<UserScramCredentialRecord>>; 2],
+}
+
+impl ScramAccount {
+    fn of(credential: CredentialId, all: &Credentials) -> ScramAccount {
+        let CredentialId::Scram(user, _) = credential else {
+            unreachable!("no login over HTTP has a delegation token");
+        };
+        let credentials = Hash::ALL.map(|hash| all.of_user(&user, hash).cloned());
+        ScramAccount { user, credentials }
+    }
+
+    /// A credential that the user has got since, for a further mechanism, is no change.
+    fn has_changed(&self, all: &Credentials) -> bool {
+        let mut held =
+            Hash::ALL.iter().zip(&self.credentials).filter(|(_, old)| old.is_some()).peekable();
+        held.peek().is_none()
+            || held.any(|(hash, old)| all.of_user(&self.user, *hash) != old.as_ref())
+    }
+}
 
 pub(super) async fn run(
     broker: &Arc<Broker>,
@@ -27,15 +55,22 @@ pub(super) async fn run(
     if let Some(listener) = listener {
         delay = listener.settings.failure_delay;
         for &mechanism in &listener.settings.mechanisms {
+            // Read before the attempt, so that a change during the attempt ends the login, too.
+            let accounts = broker.controller().credentials().clone();
+            let before = accounts.borrow().clone();
             match attempt((broker, logins, listener), mechanism, &proof, host).await {
                 Ok(Some(LoggedIn { principal, end_ms, credential })) => {
                     let lifetime_ms = listener.settings.lifetimes_ms_max.get(&mechanism);
                     let ends = end_ms
                         .into_iter()
                         .chain(lifetime_ms.map(|ms| clock.wall_ms().saturating_add(*ms)));
-                    let revocation = credential.map(|credential| logins.watch(broker, credential));
-                    let is_revoked =
-                        Box::new(move || revocation.as_ref().is_some_and(|it| it.signal.is_set()));
+                    let account =
+                        credential.map(|credential| ScramAccount::of(credential, &before));
+                    let is_revoked = Box::new(move || {
+                        account
+                            .as_ref()
+                            .is_some_and(|account| account.has_changed(&accounts.borrow()))
+                    });
                     return Some(User {
                         principal,
                         end_ms: ends.min().unwrap_or(i64::MAX),
