@@ -7,6 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 mod bounds;
+mod modes;
 
 const LINES_MAX: usize = 800;
 

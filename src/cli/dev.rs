@@ -14,6 +14,7 @@ use std::{env, io};
 use clap::Args;
 use ottla_base::types::shell;
 use ottla_chaos::engine::processes::how;
+use ottla_os::private;
 use ottla_os::sys::NATIVE;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
@@ -205,7 +206,8 @@ impl Process {
         let failed = |error: io::Error| {
             Failure::Other(format!("node {} cannot be started: {error}", node.id))
         };
-        let (log, ports_file) = (fs::File::create(node.log()).map_err(failed)?, node.ports_file());
+        let log = private::create(node.log()).map_err(failed)?;
+        let ports_file = node.ports_file();
         match fs::remove_file(&ports_file) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
             _ => {}

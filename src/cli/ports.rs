@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::{fs, io, process};
 
+use ottla_os::private;
 use ottla_server::server::monitor::{HttpAddress, WebAddresses};
 use ottla_server::server::node::Ready;
 use serde::Serialize;
@@ -45,7 +46,7 @@ pub fn write(path: &Path, ready: &Ready, web: WebAddresses) -> io::Result<()> {
     text.push(b'\n');
     let mut unfinished = path.as_os_str().to_owned();
     unfinished.push(".tmp");
-    let mut file = fs::File::create(&unfinished)?;
+    let mut file = private::create(&unfinished)?;
     file.write_all(&text)?;
     file.sync_all()?;
     fs::rename(&unfinished, path)

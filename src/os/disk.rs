@@ -77,7 +77,7 @@ impl Disk for TokioDisk {
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.files.call(path, || fs::create_dir_all(path))
+        self.files.call(path, || super::private::create_dir_all(path))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -196,6 +196,10 @@ impl Disk for TokioDisk {
 
     fn remote_file_system(&self, dir: &Path) -> Option<&'static str> {
         self.files.call(dir, || self.system().remote_file_system(dir))
+    }
+
+    fn is_open_to_others(&self, dir: &Path) -> io::Result<bool> {
+        self.files.call(dir, || super::private::is_open_to_others(dir))
     }
 
     fn lock(&self, path: &Path) -> io::Result<TokioLock> {

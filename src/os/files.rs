@@ -686,7 +686,7 @@ fn split(path: &Path) -> io::Result<(&Path, &OsStr)> {
 /// A file that may not be written, such as a snapshot of Kafka's metadata, is opened for reading.
 /// Says whether it can be written.
 fn open_descriptor(path: &Path, how: Open) -> io::Result<(fs::File, bool)> {
-    let mut options = fs::File::options();
+    let mut options = crate::private::options();
     options.read(true).write(true);
     match how {
         Open::Existing => &mut options,

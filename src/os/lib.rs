@@ -9,6 +9,7 @@
 //! - The layers of the broker touch sockets, files, threads and clocks only through this crate.
 //! - Syncs, long computations and the removal of files have threads of their own, so none of them
 //!   waits for another. Each log directory has its own share, so a disk that hangs stops no other.
+//! - Each file and folder is created by `private`, so other users of the machine cannot read it.
 //! - Open files and connections each stay within their part of the process's descriptors.
 //!
 //! # The way through the files
@@ -80,6 +81,8 @@ pub mod lock;
 pub mod loggers;
 pub mod net;
 mod permits;
+#[doc(hidden)]
+pub mod private;
 mod resolver;
 mod send;
 mod spare_worker;

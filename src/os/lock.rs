@@ -44,7 +44,7 @@ impl TokioLock {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         for _ in 0..ATTEMPTS_MAX {
-            let mut options = fs::File::options();
+            let mut options = crate::private::options();
             let file = options.read(true).write(true).create(true).truncate(false).open(&path)?;
             system.lock(&file)?;
             // Its last owner may have removed the file after we opened it.

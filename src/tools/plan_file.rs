@@ -1,6 +1,6 @@
 //! Reads and writes the files of reassignments.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
@@ -8,6 +8,7 @@ use ottla_admin::reassignment::Plan;
 use ottla_admin::reassignment::file::{self, Assignment};
 use ottla_base::types::shell;
 use ottla_config::config::encoding;
+use ottla_os::private;
 
 use super::failure::Failure;
 use super::output;
@@ -45,7 +46,7 @@ pub fn render(plan: &Plan) -> String {
 
 pub fn write(path: &Path, plan: &Plan) -> Result<(), Failure> {
     let name = path.display();
-    fs::write(path, render(plan))
+    private::write(path, render(plan))
         .map_err(|error| Failure::Other(format!("the plan is not saved in {name}: {error}")))?;
 
     let file = shell::flag("--file", &path.to_string_lossy());

@@ -14,6 +14,7 @@ use std::path::{self, Path, PathBuf};
 use clap::{Args, Subcommand};
 use ottla_base::types::cold::ColdSort;
 use ottla_config::config::encoding;
+use ottla_os::private;
 use serde::Serialize;
 
 use super::client_properties::{SERVERS, merge};
@@ -176,7 +177,7 @@ impl Create {
         let text = client_properties::render(&properties)?;
         resolve(properties, &path)?;
 
-        fs::create_dir_all(directory()?).map_err(|error| unusable(&path, &error))?;
+        private::create_dir_all(directory()?).map_err(|error| unusable(&path, &error))?;
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
         file.and_then(|mut file| file.write_all(text.as_bytes())).map_err(|error| {
             match error.kind() {
@@ -267,8 +268,8 @@ fn choose(name: Option<&str>) -> Result<(), Failure> {
 
 fn write_current(name: &str) -> Result<(), Failure> {
     let directory = directory()?;
-    let written =
-        fs::create_dir_all(&directory).and_then(|()| fs::write(directory.join(CURRENT_FILE), name));
+    let written = private::create_dir_all(&directory)
+        .and_then(|()| private::write(directory.join(CURRENT_FILE), name));
     written.map_err(|error| unusable(&directory, &error))
 }
 

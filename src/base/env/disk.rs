@@ -111,6 +111,12 @@ pub trait Disk: Clone + Send + Sync + 'static {
         None
     }
 
+    /// Whether users of the machine other than its owner and its group can look into `dir`.
+    #[doc(hidden)]
+    fn is_open_to_others(&self, _dir: &Path) -> io::Result<bool> {
+        Ok(false)
+    }
+
     /// The directories in `dir` that are on another file system.
     fn foreign_dirs(&self, _dir: &Path) -> io::Result<Vec<PathBuf>> {
         Ok(Vec::new())

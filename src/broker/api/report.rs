@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::path::PathBuf;
+use std::sync::Arc;
 
 use crate::admin::health::is_under_replicated;
 use crate::admin::health::replicas::SparseTopic;
@@ -12,6 +14,8 @@ use crate::broker::{Broker, trouble};
 use crate::config::replicas::MIN_ISR;
 use crate::config::{durability, second_cluster};
 use crate::controller::replication_factor::{self, FewReplicas};
+use crate::env::Env;
+use crate::env::disk::Disk;
 use crate::metadata::authorizer::Access;
 use crate::metadata::image::ConfigResource;
 use crate::protocol::messages::describe_configs_response::{
@@ -19,8 +23,8 @@ use crate::protocol::messages::describe_configs_response::{
 };
 use crate::protocol::wire::Text;
 use crate::security::acl::Operation;
-use crate::types::NodeId;
 use crate::types::address::format_address;
+use crate::types::{NodeId, shell};
 
 const HIDDEN: &str = "(hidden without DescribeConfigs on the cluster)";
 
@@ -43,6 +47,7 @@ pub(super) async fn serve(ctx: &RequestContext, access: Access) -> DescribeConfi
             report.warnings.extend(durability_warnings(&ctx.broker, &access));
             if access.allows_cluster(Operation::DescribeConfigs) {
                 report.warnings.extend(shared_addresses(&ctx.broker));
+                report.warnings.extend(open_directories(&ctx.broker).await);
             }
             report.has_sparse_topics = Some(!sparse_topics(&ctx.broker, &Access::ALL).is_empty());
             add_hidden(ctx, &access, &mut report);
@@ -117,6 +122,29 @@ fn durability_warnings(broker: &Broker, access: &Access) -> Vec<String> {
         });
     }
     lines
+}
+
+/// Ottla creates no such directory, and does not change the mode of one that it is given.
+async fn open_directories(broker: &Arc<Broker>) -> Vec<String> {
+    // The report says by itself that a disk has failed or hangs, and must not wait for it.
+    let sound = broker.directories().iter().filter(|directory| {
+        directory.flusher.offline().is_none() && !directory.condition().is_stalled()
+    });
+    let mut paths = Vec::from_iter(sound.map(|directory| directory.files.path().to_owned()));
+
+    let env = broker.env().clone();
+    let looking = broker.env().offload(move || {
+        paths.retain(|path| env.disk().is_open_to_others(path).unwrap_or(false));
+        paths
+    });
+    let line = |path: PathBuf| {
+        let path = path.to_string_lossy();
+        format!(
+            "other users of its machine can read the log directory {path}. Close it with `chmod o-rwx {}`",
+            shell::word(&path)
+        )
+    };
+    looking.await.into_iter().map(line).collect()
 }
 
 /// A check sees only the addresses of the listener that it uses. Brokers may share another one on

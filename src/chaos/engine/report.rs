@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use ottla_admin::words::{examples, plural};
 use ottla_base::types::shell;
+use ottla_os::private;
 use ottla_tools::escape::visible;
 use ottla_tools::failure::Failure;
 use ottla_tools::output;
@@ -275,10 +275,10 @@ impl Report {
         let log = self.timeline.as_ref().map(|outcome| outcome.log.clone()).unwrap_or_default();
         self.plan = Some(path("json").display().to_string());
 
-        let saved = fs::create_dir_all(dir)
-            .and_then(|()| fs::write(path("json"), json))
-            .and_then(|()| fs::write(path("log"), log))
-            .and_then(|()| fs::write(path("html"), markup::html(self)));
+        let saved = private::create_dir_all(dir)
+            .and_then(|()| private::write(path("json"), json))
+            .and_then(|()| private::write(path("log"), log))
+            .and_then(|()| private::write(path("html"), markup::html(self)));
         match saved {
             Ok(()) => self.notes.push(format!(
                 "the timeline is {}, and the program's output {}",
@@ -305,7 +305,7 @@ impl Report {
 
         let write = |path: &Option<PathBuf>, render: fn(&Report) -> String| {
             let Some(path) = path else { return Ok(()) };
-            fs::write(path, render(self)).map_err(|error| {
+            private::write(path, render(self)).map_err(|error| {
                 Failure::Other(format!("cannot write {}: {error}", path.display()))
             })
         };

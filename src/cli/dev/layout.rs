@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::net::{Ipv4Addr, TcpListener};
 use std::ops::Range;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
@@ -14,6 +13,7 @@ use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{Uuid, shell};
 use ottla_config::config::environment::option_name;
 use ottla_config::config::schemas;
+use ottla_os::private;
 use ottla_storage::directory::meta_properties::{self, MetaProperties};
 
 use super::Arguments;
@@ -145,7 +145,7 @@ impl Layout {
         let nodes: Vec<Node> = nodes.collect();
         for node in &nodes {
             let data = node.data_dir();
-            fs::create_dir_all(&data).map_err(disk("create", &data))?;
+            private::create_dir_all(&data).map_err(disk("create", &data))?;
         }
         let known = nodes.iter().find_map(|node| cluster_id(&node.data_dir()));
         let is_fresh = known.is_none();
@@ -170,17 +170,9 @@ impl Layout {
             .then(|| Setup::for_development(&layout.dir.join(SECURITY_DIR), &layout.bootstrap()));
         layout.security = setup.transpose()?;
         for node in &layout.nodes {
-            let (path, text) = (node.properties(), layout.options(node, &arguments.define)?);
-            // The options of a secure node have a credential.
-            let mode = if is_secure { 0o600 } else { 0o666 };
-            let file = fs::OpenOptions::new()
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .mode(mode)
-                .open(&path);
-            file.and_then(|mut file| file.write_all(text.as_bytes()))
-                .map_err(disk("write", &path))?;
+            let path = node.properties();
+            let text = layout.options(node, &arguments.define)?;
+            private::write(&path, text).map_err(disk("write", &path))?;
         }
         Ok(layout)
     }

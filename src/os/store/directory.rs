@@ -2,10 +2,9 @@
 //!
 //! An object is written under another name, synced and renamed. A condition is checked under a lock file.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +17,7 @@ use tokio::sync::Semaphore;
 use crate::env::store::{
     ListedPage, OBJECT_BYTES_MAX, ObjectVersion, PutCondition, Store, StoreCall, StoreError,
 };
-use crate::offload;
+use crate::{offload, private};
 
 /// A mount that hangs takes no more threads.
 const CALLS_MAX: usize = 32;
@@ -125,7 +124,7 @@ impl Store for DirectoryStore {
 
 fn write(path: &Path, parts: &[Bytes]) -> io::Result<()> {
     create_parent(path)?;
-    let mut file = File::create_new(path)?;
+    let mut file = private::options().write(true).create_new(true).open(path)?;
     parts.iter().try_for_each(|part| file.write_all(part))?;
     file.sync_data()
 }
@@ -156,7 +155,7 @@ fn publish(
 fn lock(root: &Path, key: &str) -> io::Result<File> {
     let path = root.join(LOCKS_FOLDER).join((crc32c::crc32c(key.as_bytes()) % LOCKS).to_string());
     create_parent(&path)?;
-    let file = File::options().append(true).create(true).open(path)?;
+    let file = private::options().append(true).create(true).open(path)?;
     file.lock().map(|()| file)
 }
 
@@ -170,11 +169,10 @@ fn read(path: &Path, range: Option<Range<u64>>) -> io::Result<Option<Vec<u8>>> {
     Ok(Some(bytes))
 }
 
-/// Other users get no access, because a backup has secrets.
 fn create_parent(path: &Path) -> io::Result<()> {
     let Some(folder) = path.parent().filter(|it| !it.is_dir()) else { return Ok(()) };
     create_parent(folder)?;
-    DirBuilder::new().recursive(true).mode(0o770).create(folder)?;
+    private::create_dir_all(folder)?;
     folder.parent().map_or(Ok(()), sync_folder)
 }
 

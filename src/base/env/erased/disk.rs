@@ -115,6 +115,10 @@ impl Disk for DynDisk {
         self.0.remote_file_system(dir)
     }
 
+    fn is_open_to_others(&self, dir: &Path) -> io::Result<bool> {
+        self.0.is_open_to_others(dir)
+    }
+
     async fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         self.0.sync_dir(dir).await
     }
@@ -222,6 +226,7 @@ trait DiskObject: Send + Sync {
     fn foreign_dirs(&self, dir: &Path) -> io::Result<Vec<PathBuf>>;
     fn check_calls(&self, dir: &Path) -> io::Result<()>;
     fn remote_file_system(&self, dir: &Path) -> Option<&'static str>;
+    fn is_open_to_others(&self, dir: &Path) -> io::Result<bool>;
     fn sync_dir<'a>(&'a self, dir: &'a Path) -> Boxed<'a, io::Result<()>>;
     fn has_syncfs(&self, dir: &Path) -> bool;
     fn sleeping_calls(&self, dir: &Path) -> Option<SleepingCalls>;
@@ -303,6 +308,10 @@ impl<D: Disk> DiskObject for Erased<D> {
 
     fn remote_file_system(&self, dir: &Path) -> Option<&'static str> {
         self.0.remote_file_system(dir)
+    }
+
+    fn is_open_to_others(&self, dir: &Path) -> io::Result<bool> {
+        self.0.is_open_to_others(dir)
     }
 
     fn sync_dir<'a>(&'a self, dir: &'a Path) -> Boxed<'a, io::Result<()>> {
