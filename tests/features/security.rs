@@ -6,20 +6,14 @@ use ottla::protocol::messages::api_versions_request::ApiVersionsRequest;
 use ottla::protocol::messages::metadata_request::MetadataRequest;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 
-use super::harness::{ADMIN, Machine};
+use super::harness::{ADMIN, Machine, OPEN_ACLS, SECURE_NODE, scram};
 use crate::single_broker::harness::addresses::{first_port, new_host};
 use crate::single_broker::harness::calls::METADATA;
 use crate::single_broker::harness::eventually;
 
 /// The exit code of a refusal.
 const NOT_ALLOWED: i32 = 6;
-
-fn scram(user: &str, password: &str) -> String {
-    format!(
-        "-X security.protocol=SASL_SSL -X ssl.ca.location=security/ca.pem \
-         -X sasl.mechanism=SCRAM-SHA-512 -X sasl.username={user} -X sasl.password={password}"
-    )
-}
+const BAD_CONFIGURATION: i32 = 78;
 
 #[test]
 fn only_a_certificate_of_the_authority_logs_in() {
@@ -102,6 +96,32 @@ fn a_user_may_do_only_what_an_acl_allows() {
 
     let is_audit = |line: &str| line.contains("audit: refused") && line.contains("User:shop");
     eventually("the refusal is logged", || machine.read("node.err").lines().any(is_audit));
+}
+
+#[test]
+fn required_certificates_without_a_truststore_end_the_start() {
+    let machine = Machine::new();
+    machine.run(&format!("security init --node {}", machine.address()));
+    let options = machine.read("security/node1/server.properties");
+    let kept = Vec::from_iter(options.lines().filter(|line| !line.contains("truststore")));
+    fs::write(machine.path("security/node1/server.properties"), kept.join("\n")).unwrap();
+
+    let start = machine.try_run(&format!("{SECURE_NODE} --cluster-id secure --http off"));
+    start.fails(BAD_CONFIGURATION, "every public authority could certify clients");
+}
+
+#[test]
+fn a_node_ignores_the_acls_of_its_cluster_only_if_it_is_told_to() {
+    let mut machine = Machine::with_open_node(OPEN_ACLS);
+    machine.pipe("secret", "produce salaries").succeeds();
+    machine.run("acl deny --user ANONYMOUS --operation read --topic salaries");
+    machine.kill();
+
+    let forgetful = format!("--listen {} --data-dir data --http off", machine.address());
+    machine.try_run(&forgetful).fails(BAD_CONFIGURATION, "this node would ignore them");
+
+    machine.start("-D authorizer.class.name=none");
+    assert_eq!(machine.run("consume salaries -e"), "secret\n");
 }
 
 /// A certificate that ends at the start of this year.

@@ -463,7 +463,13 @@ async fn load(
     listener: &str,
     usage: &Usage,
 ) -> Result<Credentials, TlsError> {
-    open_stores(env, settings(layers, listener, usage)?).await
+    let settings = settings(layers, listener, usage)?;
+    if usage.accepts && settings.client_auth != ClientAuth::None && !settings.has_truststore() {
+        let problem = "without a truststore, every public authority could certify clients. Name your \
+                       own authorities in ssl.truststore.location";
+        return Err(TlsError::new("ssl.client.auth", problem));
+    }
+    open_stores(env, settings).await
 }
 
 async fn checksums(env: &DynEnv, layers: &Layers, listener: &str, usage: &Usage) -> Checksums {
@@ -490,15 +496,12 @@ fn settings(layers: &Layers, listener: &str, usage: &Usage) -> Result<TlsSetting
     Ok(own)
 }
 
-/// Warns of what will make handshakes fail, or protects less than it seems.
+/// Warns of what will make handshakes fail.
 fn report(listener: &str, usage: &Usage, credentials: &Credentials, now_ms: i64) {
     const DAY: i64 = 24 * 3600;
     let settings = &credentials.settings;
     for warning in &settings.warnings {
         warn!(listener, "{warning}");
-    }
-    if usage.accepts && settings.client_auth != ClientAuth::None && !settings.has_truststore() {
-        warn!(listener, "there is no truststore: every public authority may certify clients");
     }
     if usage.connects
         && settings.client_auth != ClientAuth::None

@@ -8,6 +8,10 @@ use super::option::{Kind, OptionValue};
 
 pub const STANDARD_AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
 
+/// With an empty value or `none`, the operator says that the node is meant to have no authorizer.
+#[doc(hidden)]
+pub const AUTHORIZER_CLASS: &str = "authorizer.class.name";
+
 /// `authorizer.class.name`: Kafka's StandardAuthorizer, or none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AuthorizerClass {
@@ -30,7 +34,7 @@ impl OptionValue for AuthorizerClass {
     }
 }
 
-/// `super.users` and `metrics.users`: principals between semicolons, because the name of a certificate holds commas.
+/// `super.users` and `metrics.readers`: principals between semicolons, because the name of a certificate holds commas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SuperUsers(pub Vec<String>);
 
@@ -74,15 +78,7 @@ pub(super) fn check(
 ) -> Result<Vec<String>, StartupConfigError> {
     let mut warnings = Vec::new();
     if !config.authorizer_class_name.is_set {
-        let denies = layers.startup("allow.everyone.if.no.acl.found").is_some()
-            && !config.allow_everyone_if_no_acl_found;
-        if denies || !config.super_users.0.is_empty() {
-            warnings.push(format!(
-                "every client may do everything: super.users and allow.everyone.if.no.acl.found \
-                 need authorizer.class.name={STANDARD_AUTHORIZER}"
-            ));
-        }
-        return Ok(warnings);
+        return check_without_authorizer(config, layers).map(|()| warnings);
     }
     let own = || listeners.clients.iter().chain(&listeners.controllers).map(|it| &it.listener);
     let mut early = config.early_start_listeners.iter().flatten();
@@ -118,6 +114,31 @@ pub(super) fn check(
     Ok(warnings)
 }
 
+/// Refuses the options that seem to restrict clients, and do nothing without an authorizer.
+fn check_without_authorizer(
+    config: &BrokerConfig,
+    layers: &Layers,
+) -> Result<(), StartupConfigError> {
+    let restrictions = [
+        ("super.users", !config.super_users.0.is_empty()),
+        ("allow.everyone.if.no.acl.found", !config.allow_everyone_if_no_acl_found),
+    ];
+    let mut restrictions = restrictions.into_iter().filter(|(_, restricts)| *restricts);
+    let set = restrictions.find_map(|(name, _)| Some((name, layers.startup(name)?)));
+
+    match set.filter(|_| layers.startup(AUTHORIZER_CLASS).is_none()) {
+        Some((name, setting)) => Err(StartupConfigError::Unusable {
+            name: name.to_owned(),
+            origin: setting.origin.clone(),
+            problem: format!(
+                "without an authorizer every client may do everything. Set \
+                 {AUTHORIZER_CLASS}={STANDARD_AUTHORIZER}, or remove this option"
+            ),
+        }),
+        None => Ok(()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::builder::{ConfigBuilder, StartupConfig};
@@ -147,7 +168,14 @@ mod tests {
             let error = build(&[&class, bad]).unwrap_err();
             assert!(error.contains(why), "{error}");
         }
-        let warnings = build(&["super.users=User:a"]).unwrap().warnings;
-        assert!(warnings[0].starts_with("every client may do everything"), "{warnings:?}");
+    }
+
+    #[test]
+    fn a_restriction_without_an_authorizer_is_refused_unless_none_is_chosen() {
+        for restriction in ["super.users=User:a", "allow.everyone.if.no.acl.found=false"] {
+            assert!(build(&[restriction]).unwrap_err().contains("every client may do everything"));
+            assert!(build(&[restriction, "authorizer.class.name="]).is_ok());
+        }
+        assert!(build(&["allow.everyone.if.no.acl.found=true"]).is_ok());
     }
 }

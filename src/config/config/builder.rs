@@ -486,6 +486,7 @@ fn start(
             problem: format!("listeners has no {named}"),
         });
     }
+    start.check_client_auth()?;
     Ok(start)
 }
 

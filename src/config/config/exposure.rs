@@ -1,10 +1,12 @@
-//! Warnings about a configuration that protects less than it may seem to.
+//! What a configuration exposes, and the options that protect less than they seem to.
 
 use std::net::IpAddr;
 
-use super::builder::StartupConfig;
+use super::builder::{StartupConfig, StartupConfigError};
 use super::http::HttpListener;
+use super::layers::{Origin, Setting};
 use super::listener::Endpoint;
+use super::option::split_list;
 use super::per_listener::{self, is_same};
 use super::sasl::HTTP_CLIENT_LISTENER;
 use super::tls::is_tls_key;
@@ -31,9 +33,7 @@ impl StartupConfig {
                 Some((listener, _)) => names.iter().any(|name| is_same(name, listener)),
                 None => !names.is_empty(),
             };
-            let protects = key.ends_with("keystore.location")
-                || key.ends_with("keystore.key")
-                || (key.ends_with("client.auth") && !setting.value.eq_ignore_ascii_case("none"));
+            let protects = key.ends_with("keystore.location") || key.ends_with("keystore.key");
             if is_tls_key(key) && protects && !is_used && !setting.value.is_empty() {
                 let origin = &setting.origin;
                 lines.push(format!(
@@ -42,6 +42,63 @@ impl StartupConfig {
             }
         }
         lines
+    }
+
+    /// Refuses an option that asks for client certificates, if no listener follows it.
+    pub(super) fn check_client_auth(&self) -> Result<(), StartupConfigError> {
+        let own = || self.listeners.clients.iter().chain(&self.listeners.controllers);
+        let is_for_certificates = |listener: &str| {
+            let protocol = self.listeners.protocol(listener);
+            protocol.has_tls() && !protocol.has_sasl()
+        };
+
+        for (key, setting) in self
+            .layers
+            .startup_settings()
+            .iter()
+            .filter(|(key, setting)| asks_for_certificates(key, setting))
+        {
+            let problem = match per_listener::split(key) {
+                Some((listener, _)) if self.may_have_tls(listener) => continue,
+                Some(_) => {
+                    "no listener of that name has TLS, so no client shows a certificate. Correct the name, or remove the option"
+                }
+                None if own().any(|at| is_for_certificates(&at.listener)) => continue,
+                // A node that is only a controller may share its file with the brokers.
+                None if !self.membership.is_broker => continue,
+                None => {
+                    "it applies only to listeners with the protocol SSL, and this node has none. For SASL_SSL, \
+                         write listener.name.NAME.ssl.client.auth; or remove the option"
+                }
+            };
+            let origin = setting.origin.clone();
+            return Err(StartupConfigError::Unusable {
+                name: key.clone(),
+                origin,
+                problem: problem.to_owned(),
+            });
+        }
+        Ok(())
+    }
+
+    /// Whether this node, or another one with the same file, has TLS on a listener of this name.
+    fn may_have_tls(&self, listener: &str) -> bool {
+        if is_same(listener, "http") && self.has_https() {
+            return true;
+        }
+
+        // The map of protocols names SSL and SASL_SSL by default, so it says little about a broker.
+        let of_clients = self.listeners.clients.iter().map(|at| &at.listener);
+        let mut of_broker = of_clients.chain(&self.config.controller_listener_names);
+        if self.membership.is_broker && !of_broker.any(|name| is_same(name, listener)) {
+            return false;
+        }
+
+        let map = split_list(&self.config.listener_security_protocol_map);
+        let mut entries = map.iter().filter_map(|entry| entry.split_once(':'));
+        let has_tls = |protocol: &str| protocol.trim().to_ascii_uppercase().ends_with("SSL");
+
+        entries.any(|(name, protocol)| is_same(name.trim(), listener) && has_tls(protocol))
     }
 
     /// Whether every peer of this listener must prove who it is.
@@ -114,6 +171,13 @@ impl StartupConfig {
     }
 }
 
+fn asks_for_certificates(key: &str, setting: &Setting) -> bool {
+    // Bitnami's image sets the option whenever it has a keystore, so that is no wish of the user.
+    let is_implied = matches!(&setting.origin, Origin::Environment { variable } if !variable.contains("CLIENT_AUTH"));
+    let is_on = !["", "none"].iter().any(|off| setting.value.trim().eq_ignore_ascii_case(off));
+    key.ends_with("ssl.client.auth") && is_on && !is_implied
+}
+
 fn is_loopback(at: &Endpoint) -> bool {
     at.host.eq_ignore_ascii_case("localhost")
         || at.host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
@@ -121,12 +185,16 @@ fn is_loopback(at: &Endpoint) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::builder::ConfigBuilder;
+    use super::super::builder::{ConfigBuilder, StartupConfig};
 
-    fn warnings(settings: &str) -> String {
+    fn build(settings: &str) -> Result<StartupConfig, String> {
         let mut builder = ConfigBuilder::default();
         settings.split(' ').for_each(|text| builder.add_assignment(text).unwrap());
-        builder.build("here", true).unwrap().security_warnings().join("\n")
+        builder.build("here", true).map_err(|errors| errors[0].to_string())
+    }
+
+    fn warnings(settings: &str) -> String {
+        build(settings).unwrap().security_warnings().join("\n")
     }
 
     #[test]
@@ -138,10 +206,30 @@ mod tests {
     }
 
     #[test]
-    fn protection_that_reaches_no_listener_is_reported() {
+    fn a_keystore_that_reaches_no_listener_is_reported() {
         assert!(warnings("ssl.keystore.location=a").contains("has no effect"));
-        let typo = "listeners=SSL://localhost:1 listener.name.sls.ssl.client.auth=required";
-        assert!(warnings(typo).starts_with("listener.name.sls.ssl.client.auth"));
-        assert_eq!(warnings(&typo.replace("sls", "ssl")), "");
+    }
+
+    #[test]
+    fn a_demand_for_certificates_that_no_listener_follows_is_refused() {
+        for (listener, key, is_followed) in [
+            ("SSL", "ssl.client.auth", true),
+            ("SSL", "listener.name.ssl.ssl.client.auth", true),
+            ("SSL", "listener.name.sls.ssl.client.auth", false),
+            ("SASL_SSL", "ssl.client.auth", false),
+            ("SASL_SSL", "listener.name.ssl.ssl.client.auth", false),
+            ("SASL_SSL", "listener.name.sasl_ssl.ssl.client.auth", true),
+            ("PLAINTEXT", "ssl.client.auth", false),
+            ("PLAINTEXT", "listener.name.plaintext.ssl.client.auth", false),
+        ] {
+            let built = build(&format!("listeners={listener}://localhost:1 {key}=required"));
+            assert_eq!(
+                built.as_ref().is_err_and(|error| error.contains(key)),
+                !is_followed,
+                "{key}"
+            );
+            assert_eq!(built.is_ok(), is_followed, "{listener} {key}");
+        }
+        assert!(build("ssl.client.auth=none").is_ok());
     }
 }

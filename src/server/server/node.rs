@@ -449,7 +449,7 @@ fn require_published(has_arrived: bool) -> Result<(), RunError> {
     if has_arrived { Ok(()) } else { Err(RunError::Unpublished) }
 }
 
-/// Puts the stores of the dynamic options in place before any client is admitted, and begins to watch their files.
+/// Puts the ACLs and the stores of the dynamic options in force before any client is admitted, and begins to watch their files.
 async fn restore_trust(
     server: &Server,
     monitor: &Monitor,
@@ -457,19 +457,20 @@ async fn restore_trust(
     disks: &LogDirectories,
 ) -> Result<(), RunError> {
     let broker = &server.shared.broker;
+    if let Err(error) = super::security::check_acls_apply(&broker.settings().layers, image) {
+        return Err(refuse_start(broker, disks, error).await);
+    }
     if broker.tls().is_empty() {
         return Ok(());
     }
 
-    let has_changed =
-        match broker.tls().restore(broker.env(), &reload::layers_at(broker, image)).await {
-            Ok(has_changed) => has_changed,
-            Err(error) => {
-                broker.quorum().close().await.map_err(driver::StartError::from)?;
-                disks.restore_clean_shutdown().await;
-                return Err(SecurityError::DynamicTls(error).into());
-            }
-        };
+    let layers = reload::layers_at(broker, image);
+    let has_changed = match broker.tls().restore(broker.env(), &layers).await {
+        Ok(has_changed) => has_changed,
+        Err(error) => {
+            return Err(refuse_start(broker, disks, SecurityError::DynamicTls(error)).await);
+        }
+    };
     if has_changed {
         server.shared.first_trust_replaced.set();
         monitor.close_connections();
@@ -480,6 +481,15 @@ async fn restore_trust(
         broker.env().spawn("certificates", async move { own.tls().watch_files(own.env()).await }),
     );
     Ok(())
+}
+
+/// Leaves the directories as the start has found them.
+async fn refuse_start(broker: &Broker, disks: &LogDirectories, error: SecurityError) -> RunError {
+    if let Err(error) = broker.quorum().close().await {
+        return driver::StartError::from(error).into();
+    }
+    disks.restore_clean_shutdown().await;
+    error.into()
 }
 
 /// Has the broker unfenced, opens its listeners, and begins to send heartbeats.

@@ -9,10 +9,13 @@ use super::logins::{JaasVersion, ListenerLogins, Logins};
 use crate::broker::tls::{ListenerTlsError, NodeTls};
 use crate::client::login::Login;
 use crate::client::security::{ClientSecurity, checksum_of, jaas_path, read_jaas_file};
+use crate::config::authorizer::{AUTHORIZER_CLASS, STANDARD_AUTHORIZER};
 use crate::config::builder::StartupConfig;
+use crate::config::layers::Layers;
 use crate::config::sasl::JAAS_FILE;
 use crate::env::Env;
 use crate::env::erased::DynEnv;
+use crate::metadata::image::MetadataImage;
 use crate::protocol::messages::MetadataRecord;
 use crate::remote::bucket::RemoteError;
 use crate::security::sasl::SettingError;
@@ -47,6 +50,21 @@ pub enum SecurityError {
     Setting(#[from] SettingError),
     #[error(transparent)]
     Store(#[from] RemoteError),
+    #[error(
+        "the cluster has ACLs, and this node would ignore them. Set {AUTHORIZER_CLASS}={STANDARD_AUTHORIZER}, or \
+         {AUTHORIZER_CLASS}=none to let every client do everything"
+    )]
+    IgnoredAcls,
+}
+
+/// A node without an authorizer serves a cluster with ACLs only if the operator has said so. The
+/// option is easily forgotten in the file of a restored or an added node.
+pub(super) fn check_acls_apply(
+    layers: &Layers,
+    image: &MetadataImage,
+) -> Result<(), SecurityError> {
+    let is_chosen = layers.startup(AUTHORIZER_CLASS).is_some();
+    if is_chosen || image.acls.is_empty() { Ok(()) } else { Err(SecurityError::IgnoredAcls) }
 }
 
 /// Whether a node with this configuration would get past its stores and logins.
