@@ -378,12 +378,13 @@ impl ConfigBuilder {
         });
     }
 
-    /// Opens the listeners that the images would open. Returns a line for the log, because these are on all
-    /// addresses, and the default is not.
+    /// In Ottla's image, opens the listeners that Kafka's images would open, and returns a line for the
+    /// log. They are on all addresses, so a variable that is exported elsewhere must not open them.
     fn derive_listeners(&mut self) -> Option<String> {
         let Setting { value, origin } = self.settings.get("advertised.listeners")?.clone();
         let Origin::Environment { variable } = &origin else { return None };
-        if self.settings.contains_key("listeners") {
+        if self.settings.contains_key("listeners") || !self.image_defaults.contains_key("listeners")
+        {
             return None;
         }
         let listeners = environment::default_listeners(variable, &value)?;

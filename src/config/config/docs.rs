@@ -61,8 +61,8 @@ underscore and `___` a dash.
 | Variable | Effect |
 |---|---|
 | `CLUSTER_ID`, `KAFKA_CLUSTER_ID`, `KAFKA_KRAFT_CLUSTER_ID` | the id of a new cluster; an existing one keeps its id |
-| `KAFKA_ADVERTISED_LISTENERS`, while `listeners` is not set | listens on the same ports, on `0.0.0.0` |
-| `KAFKA_CFG_ADVERTISED_LISTENERS`, while `listeners` is not set | listens on port 9092 of every address |
+| `KAFKA_ADVERTISED_LISTENERS`, while `listeners` is not set | in the image, listens on the same ports, on `0.0.0.0` |
+| `KAFKA_CFG_ADVERTISED_LISTENERS`, while `listeners` is not set | in the image, listens on port 9092 of every address |
 | `OTTLA_IMAGE_` and an option, such as `OTTLA_IMAGE_LOG_DIRS` | the default of an image: every other source replaces it |
 | an empty one | none; but an empty `log.cleanup.policy` keeps all records, as in Kafka |
 | `KAFKA_HEAP_OPTS`, `KAFKA_JMX_*`, `KAFKA_LOG4J_*` and the like | none |

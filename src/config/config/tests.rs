@@ -144,7 +144,10 @@ fn an_empty_variable_sets_nothing() {
 
 #[test]
 fn listeners_follow_the_advertised_ones_as_in_the_images() {
-    let listeners = |file, variables| new_node(file, variables).unwrap().config.listeners;
+    let listeners = |file, variables: &str| {
+        let in_image = format!("{variables}\nOTTLA_IMAGE_LISTENERS=PLAINTEXT://localhost:9092");
+        new_node(file, &in_image).unwrap().config.listeners
+    };
     let two = "KAFKA_ADVERTISED_LISTENERS=PLAINTEXT://kafka:29092,HOST://[::1]:9094
                KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=PLAINTEXT:PLAINTEXT,HOST:PLAINTEXT";
     assert_eq!(listeners("", two), ["PLAINTEXT://0.0.0.0:29092", "HOST://0.0.0.0:9094"]);
@@ -154,6 +157,12 @@ fn listeners_follow_the_advertised_ones_as_in_the_images() {
     assert_eq!(listeners("", bitnami), ["PLAINTEXT://:9092"]);
     let in_file = "advertised.listeners=PLAINTEXT://a:2";
     assert_eq!(listeners(in_file, ""), ["PLAINTEXT://localhost:9092"]);
+}
+
+#[test]
+fn outside_of_the_image_an_advertised_address_opens_no_other() {
+    let start = new_node("", "KAFKA_ADVERTISED_LISTENERS=PLAINTEXT://localhost:9092").unwrap();
+    assert_eq!(start.config.listeners, ["PLAINTEXT://localhost:9092"]);
 }
 
 #[test]
