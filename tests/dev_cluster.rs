@@ -8,6 +8,7 @@ use std::process::{Child, ChildStderr, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::features::private_files::count_closed_files;
 use crate::single_broker::harness::eventually;
 use crate::single_broker::harness::wire::Wire;
 
@@ -25,9 +26,12 @@ fn ottla(dir: &Path, arguments: &[&str]) -> Command {
 }
 
 impl Dev {
-    /// Returns when all nodes serve.
     fn start(dir: &Path) -> Dev {
-        let mut command = ottla(dir, &["dev", "--port", "0"]);
+        Dev::spawn(ottla(dir, &["dev", "--port", "0"]))
+    }
+
+    /// Returns when all nodes serve.
+    fn spawn(mut command: Command) -> Dev {
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let (mut line, said) = (String::new(), BufReader::new(child.stderr.take().unwrap()));
         BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
@@ -106,6 +110,42 @@ fn three_processes_are_a_cluster_that_outlives_one_of_them_and_a_restart() {
     let dev = Dev::start(dir.path());
     expect_topic(&dev.addresses, "after");
     dev.stop();
+    assert!(count_closed_files(&dir.path().join("cluster")) > 0);
+}
+
+#[test]
+fn a_command_under_a_temporary_cluster_has_no_address_of_a_real_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = ottla(dir.path(), &["dev", "--", "/usr/bin/env"]);
+    for name in [
+        "OTTLA_BROKERS",
+        "OTTLA_REGISTRY",
+        "OTTLA_CONFIG",
+        "KAFKA_BROKERS",
+        "kafka_bootstrap_server",
+        "SPRING_KAFKA_BOOTSTRAP_SERVERS",
+        "APP_SCHEMA_REGISTRY_URL",
+    ] {
+        command.env(name, "real.invalid");
+    }
+
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let variables = String::from_utf8(output.stdout).unwrap();
+    assert!(variables.contains("SPRING_KAFKA_BOOTSTRAP_SERVERS="), "{variables}");
+    assert!(!variables.contains("real.invalid"), "{variables}");
+}
+
+#[test]
+fn the_nodes_of_a_local_cluster_leave_an_exported_store_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = dir.path().join("real-store");
+    let mut command = ottla(dir.path(), &["dev", "--port", "0"]);
+    command.env("OTTLA_OBJECT_STORE_URL", format!("file://{}", store.display()));
+    command.env("OTTLA_BACKUP_ENABLE", "true");
+
+    Dev::spawn(command).stop();
+    assert!(!store.exists());
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! A fresh cluster on loopback, with the proxy in front of it. Our own requests go past the proxy.
 
+use std::env;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
 
@@ -162,11 +163,44 @@ pub fn start_cluster(
     })
 }
 
+/// These would send `ottla` commands to the user's own cluster, registry or node, or with its
+/// credentials.
+const OF_OTHER_CLUSTERS: [&str; 6] = [
+    "OTTLA_CLUSTER_ID",
+    "OTTLA_COMMAND_CONFIG",
+    "OTTLA_CONFIG",
+    "OTTLA_DATA_DIR",
+    "OTTLA_PROFILE",
+    "OTTLA_REGISTRY",
+];
+
+/// Gives `command` the addresses of the temporary cluster, in place of those of any other.
 pub fn set_variables(command: &mut Command, servers: &str, cluster: &Cluster) {
-    command.env("BOOTSTRAP_SERVERS", servers).env("OTTLA_BROKERS", servers);
-    // They would send `ottla` commands to the user's own cluster, or with its credentials.
-    command.env_remove("OTTLA_PROFILE").env_remove("OTTLA_COMMAND_CONFIG");
+    for name in OF_OTHER_CLUSTERS {
+        command.env_remove(name);
+    }
+
+    // Frameworks put a prefix before the usual names, as in SPRING_KAFKA_BOOTSTRAP_SERVERS.
+    let exported = Vec::from_iter(env::vars_os().filter_map(|(name, _)| name.into_string().ok()));
+    let mut point_at = |own: &str, endings: &[&str], value: &str| {
+        let is_alike = |name: &&String| {
+            let name = name.to_ascii_uppercase();
+            endings.iter().any(|ending| name.ends_with(ending))
+        };
+        for name in exported.iter().filter(is_alike).map(String::as_str).chain([own]) {
+            command.env(name, value);
+        }
+    };
+    let of_brokers = [
+        "BOOTSTRAP_SERVERS",
+        "BOOTSTRAPSERVERS",
+        "BOOTSTRAP_SERVER",
+        "KAFKA_BROKERS",
+        "KAFKA_BROKER",
+    ];
+    point_at("BOOTSTRAP_SERVERS", &of_brokers, servers);
+    point_at("OTTLA_BROKERS", &[], servers);
     if let Some(url) = cluster.schema_registry_url() {
-        command.env("SCHEMA_REGISTRY_URL", url);
+        point_at("SCHEMA_REGISTRY_URL", &["SCHEMA_REGISTRY_URL"], &url);
     }
 }

@@ -2,16 +2,13 @@
 //!
 //! The files are like those for three machines, so each node can also be started by hand.
 
-use std::collections::BTreeSet;
-use std::io::Write;
 use std::net::{Ipv4Addr, TcpListener};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
-use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{Uuid, shell};
-use ottla_config::config::environment::option_name;
+use ottla_config::config::environment::{CLUSTER_ID_VARIABLES, option_name};
 use ottla_config::config::schemas;
 use ottla_os::private;
 use ottla_storage::directory::meta_properties::{self, MetaProperties};
@@ -242,14 +239,14 @@ impl Layout {
     }
 }
 
-/// Variables that would give all nodes the same address or directory.
+/// The variables that set an option, an address or a directory. They may be those of a real cluster,
+/// such as its object store, and would outrank the files that `ottla dev` writes.
 pub fn foreign_variables() -> Vec<String> {
-    let own = ["process.roles", "node.id", "listeners", "advertised.listeners", "log.dirs"];
-    let own: BTreeSet<&str> = own.into_iter().chain(["controller.quorum.voters"]).cold_collect();
     let names = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     let is_foreign = |name: &String| {
-        ["OTTLA_LISTEN", "OTTLA_DATA_DIR", "CLUSTER_ID"].contains(&name.as_str())
-            || option_name(name).is_some_and(|(_, option)| own.contains(option.as_str()))
+        ["OTTLA_LISTEN", "OTTLA_DATA_DIR", "OTTLA_HTTP"].contains(&name.as_str())
+            || CLUSTER_ID_VARIABLES.contains(&name.as_str())
+            || option_name(name).is_some()
     };
     names.filter(is_foreign).collect()
 }
