@@ -17,7 +17,8 @@
 //! 1. [`Admin`], in this file, sends requests: once, with retries, or to many brokers side by side.
 //! 2. `cluster`, `coordinators`, `offsets`, `logs` and `disks` find the facts that most operations need.
 //! 3. Each kind of resource has a file: `topics`, `options`, `groups`, `queues`, `transactions`,
-//!    `acls`, `users`, `quotas`, `clients` and `schemas`.
+//!    `acls`, `users`, `quotas`, `clients` and `schemas`. `safeguards` refuses the steps that lock
+//!    everybody out, or end all groups.
 //! 4. `reassignment` plans and carries out moves of replicas, and `voters` changes the quorum.
 //!    `survey` finds out which nodes are up, and `visibility` whether topics are hidden.
 //! 5. `health` joins what the metadata shows with what each broker reports (`broker/trouble`).
@@ -68,6 +69,7 @@ pub mod queues;
 pub mod quorum;
 pub mod quotas;
 pub mod reassignment;
+pub mod safeguards;
 pub mod schemas;
 pub mod survey;
 pub mod topics;

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use clap::{Args, Subcommand};
 use ottla_admin::acls::{self, ShownPolicy};
+use ottla_admin::safeguards::AccessChange;
 use ottla_base::types::Uuid;
 use ottla_metadata::acls::{Acls, Subject};
 use ottla_metadata::authorizer::Verdict;
@@ -16,6 +17,7 @@ use serde::Serialize;
 use super::escape::quoted;
 use super::failure::Failure;
 use super::refusal::{CHECK_FAILED, NOT_FOUND, OrFail};
+use super::safeguards::Lockout;
 use super::session::{Flags, Session};
 use super::user;
 
@@ -64,6 +66,8 @@ enum Command {
         /// Show what would be deleted
         #[arg(long)]
         dry_run: bool,
+        #[command(flatten)]
+        lockout: Lockout,
     },
     /// Say which rule decides a request; the exit code is 10 if it is denied
     #[command(
@@ -85,6 +89,8 @@ struct Rules {
     /// Show the ACLs, and change nothing
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    lockout: Lockout,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -202,7 +208,7 @@ pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failu
         Command::Allow(rules) => add(&mut session, &rules, Permission::Allow).await?,
         Command::Deny(rules) => add(&mut session, &rules, Permission::Deny).await?,
         Command::Check(selection) => return check(&mut session, &selection).await,
-        Command::Delete { selection, yes, dry_run } => {
+        Command::Delete { selection, yes, dry_run, lockout } => {
             if selection.user.is_none() && selection.resources().is_empty() {
                 return Err(Failure::Usage(
                     "say which ACLs: --user, or a resource such as --topic".to_owned(),
@@ -215,6 +221,8 @@ pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failu
                     line: "no ACL matches: see `ottla acl list`".to_owned(),
                 });
             }
+            let checked = lockout.check(&session.admin, AccessChange::DeleteAcls(&found)).await;
+            checked.or_fail("ACLs not deleted")?;
             if !dry_run {
                 session
                     .confirm(&format!("Delete {} ACLs? --dry-run shows them.", found.len()), yes)?;
@@ -246,7 +254,7 @@ async fn add(
     rules: &Rules,
     permission: Permission,
 ) -> Result<(Vec<Acl>, Option<&'static str>), Failure> {
-    let Rules { selection, producer, consumer, dry_run } = rules;
+    let Rules { selection, producer, consumer, dry_run, lockout } = rules;
     let usage = |line: &str| Failure::Usage(line.to_owned());
     let principal =
         selection.principal().ok_or_else(|| usage("say whose ACL it is: --user NAME"))?;
@@ -289,6 +297,7 @@ async fn add(
             "name a resource: --topic, --group, --transactional-id, --tokens-of or --cluster",
         ));
     }
+    lockout.check(&session.admin, AccessChange::AddAcls(&acls)).await.or_fail("ACLs not added")?;
     if !dry_run {
         acls::create(&session.admin, &acls).await.or_fail("ACLs not added")?;
     }

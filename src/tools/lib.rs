@@ -55,6 +55,7 @@ mod quota;
 pub mod record_format;
 pub mod refusal;
 pub mod registry;
+mod safeguards;
 mod schema;
 pub mod session;
 pub mod signals;

@@ -32,6 +32,7 @@ use super::pattern::Patterns;
 use super::refusal::{
     CHECK_FAILED, NOT_FOUND, OrFail, PARTLY_DONE, Tally, error_of, failed, refused,
 };
+use super::safeguards::InternalTopics;
 use super::session::{Caution, Flags, Session};
 
 mod records;
@@ -195,6 +196,8 @@ struct Delete {
     /// Show the topics, and delete nothing
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    internal_topics: InternalTopics,
 }
 
 impl Arguments {
@@ -491,6 +494,10 @@ impl Delete {
                 names => names?,
             };
         }
+
+        self.internal_topics
+            .check(self.names.iter().map(String::as_str))
+            .or_fail("no topic deleted")?;
 
         let mut deleted: Vec<DeletedTopic> = Vec::new();
         let mut tally = Tally::default();

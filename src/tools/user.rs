@@ -5,6 +5,7 @@ use std::io::Read;
 use clap::{Args, Subcommand};
 use ottla_admin::Admin;
 use ottla_admin::clients::Filter;
+use ottla_admin::safeguards::AccessChange;
 use ottla_admin::users::{self, Password};
 use ottla_config::config::suggest;
 use ottla_security::acl::WILDCARD;
@@ -17,6 +18,7 @@ use super::escape::quoted;
 use super::failure::Failure;
 use super::output;
 use super::refusal::{CONFLICT, NOT_FOUND, OrFail};
+use super::safeguards::Lockout;
 use super::session::{Flags, Session};
 
 const EXAMPLES: &str = "\
@@ -50,7 +52,12 @@ enum Command {
     Add(NewPassword),
     /// Give a user a new password; its connections stay open, and its console sessions and delegation tokens end
     #[command(after_help = "Examples:\n  ottla user password alice")]
-    Password(NewPassword),
+    Password {
+        #[command(flatten)]
+        new: NewPassword,
+        #[command(flatten)]
+        lockout: Lockout,
+    },
     /// Delete a user with its delegation tokens, and close its connections; its ACLs and quotas stay
     #[command(after_help = "Examples:\n  ottla user delete alice --yes")]
     Delete {
@@ -63,6 +70,8 @@ enum Command {
         /// Show what would be deleted
         #[arg(long)]
         dry_run: bool,
+        #[command(flatten)]
+        lockout: Lockout,
     },
 }
 
@@ -134,12 +143,18 @@ pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failu
             }
             set_password(&mut session, &new, &[]).await
         }
-        Command::Password(new) => {
+        Command::Password { new, lockout } => {
             let held = existing(&mut session, &new.name).await?;
+            if !new.mechanism.is_empty() {
+                let change = AccessChange::SetMechanisms(&new.name, &new.mechanism);
+                lockout.check(&session.admin, change).await.or_fail("the user is not changed")?;
+            }
             set_password(&mut session, &new, &held).await
         }
-        Command::Delete { name, yes, dry_run } => {
+        Command::Delete { name, yes, dry_run, lockout } => {
             let held = existing(&mut session, &name).await?;
+            let checked = lockout.check(&session.admin, AccessChange::DeleteUser(&name)).await;
+            checked.or_fail("the user is not deleted")?;
             if !dry_run && !yes {
                 let filter = Filter { user: Some(name.clone()), ..Filter::default() };
                 client::warn_of_active(&session, &filter, &format!("user {}", quoted(&name))).await;

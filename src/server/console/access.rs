@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::cluster::Cluster;
 use super::page::{Done, Named, Page, Paging};
 use super::problem::{Outcome, Problem};
+use crate::admin::safeguards::{AccessChange, check_keeps_administrator};
 use crate::admin::users::{self, Password};
 use crate::admin::{acls, quotas};
 use crate::metadata::quotas::QuotaEntity;
@@ -77,6 +78,7 @@ pub(super) async fn delete_user(cluster: &Cluster, Named { name }: Named) -> Out
         return Err(Problem::not_found("there is no such user"));
     }
 
+    check_keeps_administrator(&cluster.admin(), AccessChange::DeleteUser(&name)).await?;
     users::delete(&cluster.admin(), &name).await?;
     Ok(Done {})
 }
@@ -118,12 +120,16 @@ impl Acl {
 }
 
 pub(super) async fn add_acl(cluster: &Cluster, acl: Acl) -> Outcome<Done> {
-    acls::create(&cluster.admin(), &[acl.parse()?]).await?;
+    let added = [acl.parse()?];
+    check_keeps_administrator(&cluster.admin(), AccessChange::AddAcls(&added)).await?;
+    acls::create(&cluster.admin(), &added).await?;
     Ok(Done {})
 }
 
 pub(super) async fn delete_acl(cluster: &Cluster, acl: Acl) -> Outcome<Done> {
-    match acls::delete(&cluster.admin(), &[acls::exactly(&acl.parse()?)]).await? {
+    let deleted = [acl.parse()?];
+    check_keeps_administrator(&cluster.admin(), AccessChange::DeleteAcls(&deleted)).await?;
+    match acls::delete(&cluster.admin(), &[acls::exactly(&deleted[0])]).await? {
         0 => Err(Problem::not_found("there is no such ACL")),
         _ => Ok(Done {}),
     }

@@ -13,6 +13,7 @@ use crate::admin::cluster::{Partition, of_topics};
 use crate::admin::health::Adding;
 use crate::admin::offsets;
 use crate::admin::options::Resource;
+use crate::admin::safeguards;
 use crate::admin::topics::{self, Creation};
 use crate::client::fetch::{EARLIEST, LATEST};
 use crate::client::offsets::Isolation;
@@ -242,6 +243,8 @@ pub(super) async fn alter(
 }
 
 pub(super) async fn delete(cluster: &Cluster, Named { name }: Named) -> Outcome<Done> {
+    safeguards::check_not_internal([name.as_str()])?;
+
     let topics = vec![DeleteTopicState { name: Some(Text::new(&name)), ..Default::default() }];
     let request = DeleteTopicsRequest { topics, timeout_ms: CHANGE_MS, ..Default::default() };
     let result = only(cluster.change(None, &request).await?.responses)?;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::{fmt, io};
 
 use clap::{ArgGroup, ArgMatches, Args};
+use ottla_admin::safeguards::AccessChange;
 use ottla_admin::{Admin, acls};
 use ottla_base::types::cold::ColdCollect;
 use ottla_protocol::wire::Text;
@@ -15,6 +16,7 @@ use self::names::{Entry, Pattern};
 use super::connection::{AdminFlags, wait_until_shown};
 use super::error::{Error, fail};
 use super::{arguments, join, plain, print_line, report};
+use crate::safeguards::Lockout;
 
 mod names;
 
@@ -89,6 +91,8 @@ pub struct Arguments {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
+    lockout: Lockout,
+    #[command(flatten)]
     flags: AdminFlags,
     /// The controllers to connect to, instead of brokers
     #[arg(long, value_name = "HOST:PORT,...", conflicts_with = "bootstrap_server")]
@@ -99,6 +103,7 @@ pub fn run(matches: &ArgMatches) -> Result<(), Error> {
     let arguments: Arguments = arguments(matches);
     let acls = if arguments.list { Acls::new() } else { arguments.acls()? };
     let connection = arguments.flags.connection(arguments.bootstrap_controller.as_ref())?;
+    let lockout = arguments.lockout.unless_at_controllers(connection.is_to_controllers);
     let done = connection.run(async |client| {
         let admin = &Admin::new(client);
         if arguments.list {
@@ -106,9 +111,9 @@ pub fn run(matches: &ArgMatches) -> Result<(), Error> {
         }
         for (pattern, entries) in &acls {
             if arguments.add {
-                add(admin, pattern, entries).await?;
+                add(admin, pattern, entries, lockout).await?;
             } else if arguments.force || confirm(pattern, entries)? {
-                remove(admin, pattern, entries).await?;
+                remove(admin, pattern, entries, lockout).await?;
             }
         }
         Ok(())
@@ -259,7 +264,12 @@ async fn entries_of(
     Ok(acls::describe(admin, &[pattern.filter()]).await?.iter().map(Entry::of).cold_collect())
 }
 
-async fn add(admin: &Admin, pattern: &Pattern, all: &BTreeSet<Entry>) -> Result<(), Error> {
+async fn add(
+    admin: &Admin,
+    pattern: &Pattern,
+    all: &BTreeSet<Entry>,
+    lockout: Lockout,
+) -> Result<(), Error> {
     let existing = entries_of(admin, pattern).await?;
     for entry in all.intersection(&existing) {
         report(&format!("Acl (pattern={pattern}, entry={entry}) already exists."))?;
@@ -268,9 +278,11 @@ async fn add(admin: &Admin, pattern: &Pattern, all: &BTreeSet<Entry>) -> Result<
     if new.is_empty() {
         return Ok(());
     }
+    let added = Vec::from_iter(new.iter().map(|entry| pattern.with(entry)));
+    lockout.check(admin, AccessChange::AddAcls(&added)).await?;
     report(&format!("Adding ACLs for resource `{pattern}`: \n {}\n", indented(&new)))?;
 
-    acls::create(admin, &Vec::from_iter(new.iter().map(|entry| pattern.with(entry)))).await?;
+    acls::create(admin, &added).await?;
     wait_until_shown(admin, async |broker| Ok(all.is_subset(&entries_of(broker, pattern).await?)))
         .await;
     Ok(())
@@ -289,10 +301,16 @@ fn confirm(pattern: &Pattern, entries: &BTreeSet<Entry>) -> Result<bool, Error> 
     }
 }
 
-async fn remove(admin: &Admin, pattern: &Pattern, entries: &BTreeSet<Entry>) -> Result<(), Error> {
+async fn remove(
+    admin: &Admin,
+    pattern: &Pattern,
+    entries: &BTreeSet<Entry>,
+    lockout: Lockout,
+) -> Result<(), Error> {
     let named = Vec::from_iter(entries.iter().map(|entry| pattern.with(entry)));
     let mut filters = Vec::from_iter(named.iter().map(acls::exactly));
     filters.extend(entries.is_empty().then(|| pattern.filter()));
+    lockout.check(admin, AccessChange::DeleteAcls(&acls::describe(admin, &filters).await?)).await?;
     acls::delete(admin, &filters).await?;
 
     wait_until_shown(admin, async |broker| Ok(acls::describe(broker, &filters).await?.is_empty()))

@@ -14,6 +14,7 @@ use super::error::{Error, fail};
 use super::properties::Properties;
 use super::{arguments, plain, report};
 use crate::escape::quoted;
+use crate::safeguards::Lockout;
 
 mod quotas;
 mod resources;
@@ -56,6 +57,8 @@ pub struct Arguments {
     entity_default: Vec<String>,
     #[command(flatten)]
     shorthands: Shorthands,
+    #[command(flatten)]
+    lockout: Lockout,
     #[command(flatten)]
     flags: AdminFlags,
     /// The controllers to connect to, instead of brokers
@@ -156,7 +159,8 @@ pub fn run(matches: &ArgMatches) -> Result<(), Error> {
         let is_direct = connection.is_to_controllers;
         match (first.kind, arguments.alter) {
             (Kind::Users | Kind::Clients | Kind::Ips, true) => {
-                alter_client(admin, &entities, &changes).await?;
+                let lockout = arguments.lockout.unless_at_controllers(is_direct);
+                alter_client(admin, &entities, &changes, lockout).await?;
             }
             (Kind::Users | Kind::Clients | Kind::Ips, false) => {
                 if !is_direct {
@@ -181,7 +185,12 @@ pub fn run(matches: &ArgMatches) -> Result<(), Error> {
     })
 }
 
-async fn alter_client(admin: &Admin, entities: &[Entity], changes: &Changes) -> Result<(), Error> {
+async fn alter_client(
+    admin: &Admin,
+    entities: &[Entity],
+    changes: &Changes,
+    lockout: Lockout,
+) -> Result<(), Error> {
     let credentials = changes.keys().filter(|key| scram::is_mechanism(key)).count();
     match entities {
         _ if credentials == 0 => quotas::alter(admin, entities, changes).await,
@@ -189,7 +198,7 @@ async fn alter_client(admin: &Admin, entities: &[Entity], changes: &Changes) -> 
             fail("SCRAM credentials and other options must be changed in separate commands")
         }
         [Entity { kind: Kind::Users, name: Name::Is(user) }] => {
-            scram::alter(admin, user, changes).await
+            scram::alter(admin, user, changes, lockout).await
         }
         _ => fail("SCRAM credentials need one user with a name, and no other entity"),
     }

@@ -23,6 +23,7 @@ use super::error::{Error, fail};
 use super::{arguments, java, join, plain, print_line, report};
 use crate::config::warn_of_risks;
 use crate::escape::quoted;
+use crate::safeguards::InternalTopics;
 
 mod describe;
 
@@ -84,6 +85,8 @@ pub struct Arguments {
     /// Leave out internal topics
     #[arg(long, conflicts_with_all = ["create", "alter", "delete"])]
     exclude_internal: bool,
+    #[command(flatten)]
+    internal_topics: InternalTopics,
     #[command(flatten)]
     filters: Filters,
     #[command(flatten)]
@@ -155,7 +158,10 @@ impl Arguments {
         match (self.describe, self.partitions) {
             (true, _) => self.filters.describe(client, topics).await,
             (false, Some(count)) => self.extend(client, &topics, count).await,
-            (false, None) => delete(client, &names).await,
+            (false, None) => {
+                self.internal_topics.check(names.iter().map(Text::as_str))?;
+                delete(client, &names).await
+            }
         }
     }
 

@@ -1,6 +1,7 @@
 //! The SCRAM credentials of users.
 
 use ottla_admin::Admin;
+use ottla_admin::safeguards::AccessChange;
 use ottla_admin::users::{self, Password};
 use ottla_security::sasl::scram::{Hash, ITERATIONS, random_text};
 use ottla_security::secret::Secret;
@@ -9,6 +10,7 @@ use super::{Changes, Entity, Kind, Name};
 use crate::kafka::connection::wait_until_shown;
 use crate::kafka::error::{Error, fail};
 use crate::kafka::{join, plain, print_line};
+use crate::safeguards::Lockout;
 
 /// Far more than brokers accept. It bounds the time that hashing takes before they refuse.
 const ITERATIONS_MAX: u32 = 1_000_000;
@@ -37,13 +39,27 @@ pub async fn describe(admin: &Admin, entities: &[Entity]) -> Result<(), Error> {
     Ok(())
 }
 
-pub async fn alter(admin: &Admin, user: &str, changes: &Changes) -> Result<(), Error> {
+pub async fn alter(
+    admin: &Admin,
+    user: &str,
+    changes: &Changes,
+    lockout: Lockout,
+) -> Result<(), Error> {
     let mut passwords = Vec::new();
     for hash in Hash::ALL {
         if let Some(text) = changes.get(hash.name()) {
             passwords
                 .push((hash, text.as_ref().map(|text| parse_password(hash, text)).transpose()?));
         }
+    }
+
+    if passwords.iter().any(|(_, password)| password.is_none()) {
+        let mut kept = Vec::from_iter(users::credentials(admin, user).await?.into_keys());
+        for (hash, password) in &passwords {
+            kept.retain(|held| held != hash);
+            kept.extend(password.is_some().then_some(hash));
+        }
+        lockout.check(admin, AccessChange::SetMechanisms(user, &kept)).await?;
     }
 
     for (hash, password) in passwords {
