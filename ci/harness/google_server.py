@@ -86,7 +86,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if self.command == "PUT":
             return self.put(key, body)
         if key not in self.server.blobs:
-            return Response(404)
+            return Response(404, b"<Error><Code>NoSuchKey</Code></Error>")
         if self.command == "DELETE":
             del self.server.blobs[key]
             return Response(204)

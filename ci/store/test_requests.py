@@ -32,7 +32,7 @@ class Forwarder(http.server.BaseHTTPRequestHandler):
         sent = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         body = self.server.on_request(self.command, self.path, sent)
         if body is None:
-            self.send_error(507)
+            self.send_error(self.server.refusal)
             return
 
         connection = http.client.HTTPConnection("127.0.0.1", self.server.target_port)
@@ -54,10 +54,11 @@ class Forwarder(http.server.BaseHTTPRequestHandler):
 
 @pytest.fixture
 def proxy(s3, bucket):
-    """Its `on_request` returns the body to pass on, or None for a full store."""
+    """Its `on_request` returns the body to pass on, or None for the status `refusal`: that of a full store."""
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Forwarder) as server:
         server.target_port = s3.port
         server.sizes = {}
+        server.refusal = 507
         server.on_request = lambda method, path, body: body
         server.options = bucket | s3_server.options(server.server_port)
         threading.Thread(target=server.serve_forever, daemon=True).start()
@@ -87,6 +88,25 @@ def test_an_upload_that_changes_on_its_way_is_sent_again(new, proxy, request, cl
 
     proxy.on_request = change_once
     assert consumed(offloaded(new(proxy.options), "original\n"), "t") == "original\n" and changed
+
+
+def test_no_stray_404_of_a_proxy_makes_a_restore_take_an_older_point(new, proxy, bucket, tmp_path):
+    node = new(bucket | BACKUP | {"backup.interval.ms": 3_600_000}).start()
+    for _ in range(3):
+        ottla(node, "produce", "t", stdin="record\n")
+        wait_until(lambda: ottla(node, "backup", "now", code=None).returncode == 0)
+    node.kill()
+    proxy.refusal = 404
+
+    def restore(refused_turn):
+        """Returns the number of the restored point, and that of the requests."""
+        requests = []
+        proxy.on_request = lambda method, path, body: None if requests.append(path) or len(requests) == refused_turn else body
+        [restored] = rows(None, "restore", *source(proxy.options), "--data-dir", tmp_path / f"data-{refused_turn}")
+        return restored["point"], len(requests)
+
+    newest, request_count = restore(0)
+    assert [restore(turn)[0] for turn in range(1, request_count + 1)] == [newest] * request_count
 
 
 @pytest.mark.parametrize("remedy", ["delete the topic", "lower its retention", "delete the points", "enlarge the store"])

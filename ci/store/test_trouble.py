@@ -165,6 +165,8 @@ class WithoutConditions(http.server.BaseHTTPRequestHandler):
         self.send_response(404 if self.command == "GET" else 200)
         self.send_header("ETag", '"1"')
         self.end_headers()
+        if self.command == "GET":
+            self.wfile.write(b"<Error><Code>NoSuchKey</Code></Error>")
 
     do_GET = do_PUT = do_DELETE = answer
 

@@ -20,6 +20,8 @@ use crate::env::store::{
 };
 
 const PAGE_NAMES_MAX: usize = 1000;
+/// The codes by which the stores say that an object is missing: that of S3 and Google, and Azure's.
+const MISSING_OBJECT_CODES: [&str; 2] = ["NoSuchKey", "BlobNotFound"];
 const MESSAGE_CHARS_MAX: usize = 300;
 
 pub(super) trait CloudClient: ObjectStore + PaginatedListStore {}
@@ -227,12 +229,19 @@ fn is_beyond_end(error: &Error) -> bool {
     status == Some(StatusCode::RANGE_NOT_SATISFIABLE)
 }
 
+/// A proxy without a route answers 404, too, and so does a store without the bucket. Neither says
+/// anything about the object.
+fn is_missing_object(error: &Error) -> bool {
+    let body = causes(error).find_map(|cause| cause.downcast_ref::<RetryError>()?.body());
+    body.is_some_and(|body| MISSING_OBJECT_CODES.iter().any(|code| body.contains(code)))
+}
+
 pub(super) fn failed(error: Error) -> StoreError {
     // The innermost cause says the most. It may quote the server.
     let text = causes(&error).last().map(ToString::to_string).unwrap_or_default();
     let text = text.chars().filter(|c| !c.is_control()).take(MESSAGE_CHARS_MAX).collect();
     match error {
-        Error::NotFound { .. } => StoreError::NotFound,
+        Error::NotFound { .. } if is_missing_object(&error) => StoreError::NotFound,
         Error::Precondition { .. } => StoreError::PreconditionFailed,
         Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => StoreError::Denied(text),
         _ => StoreError::Unknown(text),

@@ -93,12 +93,18 @@ impl Bucket {
         {
             has_ends &= self.exists(&point_key(number)).await?;
         }
-        if has_ends && !self.exists(&point_key(stored.end + 1)).await? {
-            return Ok(stored);
+        let mut catalog = stored;
+        if !has_ends || self.exists(&point_key(stored.end + 1)).await? {
+            let listed = self.rebuild_catalog().await?;
+            catalog =
+                Catalog { first: stored.first.max(listed.first), end: stored.end.max(listed.end) };
         }
 
-        let listed = self.rebuild_catalog().await?;
-        Ok(Catalog { first: stored.first.max(listed.first), end: stored.end.max(listed.end) })
+        // A cache before the store may answer with the catalog, or the listing, from before the last point.
+        if catalog.last().is_some() && self.exists(&point_key(catalog.end)).await? {
+            catalog.end += 1;
+        }
+        Ok(catalog)
     }
 
     /// All points that the store has, also before a gap.

@@ -141,7 +141,7 @@ impl Selector {
 
         match self.at {
             Some(at) => Ok(lost_points(points.bucket.lost_points_at(points.catalog, at).await?)),
-            None => points.lost_after(found.number).await,
+            None => points.passed_over(found.number, points.catalog.end).await,
         }
     }
 
@@ -317,9 +317,22 @@ impl Points {
         Ok(PointReader::open(&self.bucket, point).await?)
     }
 
-    async fn lost_after(&self, number: u64) -> Result<Option<String>, ChoiceError> {
-        let lost = self.bucket.lost_points_after(self.catalog, number).await;
-        Ok(lost_points(lost?))
+    /// Names the points that a search has passed over on its way down from `end` to the point `found`,
+    /// unless they were thinned out.
+    async fn passed_over(&self, found: u64, end: u64) -> Result<Option<String>, ChoiceError> {
+        let lost = self.bucket.lost_points_after(self.catalog, found).await?;
+        if !lost.is_empty() {
+            return Ok(lost_points(lost));
+        }
+
+        // A point that is not lost was thinned out, or the store has denied it only to the search.
+        let denied = self.bucket.readable_point(&mut (found + 1..end)).await?;
+        Ok(denied.map(|point| {
+            format!(
+                "the store has first denied {}, and has it now: repeat the command",
+                name_of(point.id)
+            )
+        }))
     }
 
     async fn numbered(&self, number: u64) -> Result<RestorePoint, ChoiceError> {
@@ -379,7 +392,7 @@ impl Points {
             (reporter.on_searched)(self.catalog.end - end);
             next = self.bucket.point_before(self.catalog, end).await?;
             if let Some(earlier) = next.as_ref().filter(|earlier| earlier.id.number + 1 < end) {
-                unseen.extend(self.lost_after(earlier.id.number).await?);
+                unseen.extend(self.passed_over(earlier.id.number, end).await?);
             }
         }
         Ok(TopicSearch { found: None, unseen })
