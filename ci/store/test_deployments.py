@@ -49,7 +49,7 @@ def test_a_secure_cluster_with_dynamic_voters_keeps_its_logins(folder):
         wait_until(lambda: [len(it["partitions"][0]["isr_nodes"]) for it in peer.ask("Metadata", 4, {"topics": None})["topics"]] == [3] * 3)
 
 
-def test_the_first_users_of_a_restored_cluster_win_over_its_restored_passwords(folder):
+def test_the_restored_passwords_win_over_the_first_users_of_the_new_files(folder):
     old = SecureCluster(["ottla"] * 3, FREQUENT | folder | BACKUP)
     restored = SecureCluster(["ottla"] * 3, {"initial.scram.users": "SCRAM-SHA-512=[name=admin,password=new-secret]"})
     with contextlib.ExitStack() as stack:
@@ -61,7 +61,7 @@ def test_the_first_users_of_a_restored_cluster_win_over_its_restored_passwords(f
             restore(node, folder, "--point", point)
 
         restored.start()
-        for user, password, code in [("admin", "new-secret", 0), ("admin", "admin-secret", 58), ("node", "node-secret", 0)]:
+        for user, password, code in [("admin", "new-secret", 58), ("admin", "admin-secret", 0), ("node", "node-secret", 0)]:
             assert restored.connect("BOTH").scram(user, password)["error_code"] == code, password
 
 

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 
 use super::format::{self, FirstVoters};
 use crate::config::builder::{ExpectedCluster, StartupConfig};
+use crate::config::sasl::FIRST_USERS;
 use crate::controller::driver;
 use crate::directory::error::UNFINISHED_RESTORE;
 use crate::directory::startup;
@@ -20,6 +21,7 @@ use crate::env::Env;
 use crate::env::disk::Disk;
 use crate::env::erased::{Boxed, DynEnv};
 use crate::log::parallel::try_at_once;
+use crate::metadata::image::MetadataImage;
 use crate::remote::bucket::{Bucket, RemoteError};
 use crate::remote::identity::{BROKERS, IDENTITY_KEY, RESERVE_KEY, StoreIdentity};
 use crate::remote::point::CutOffsets;
@@ -106,8 +108,7 @@ async fn write_directories(
         let identity = StoreIdentity { cluster_id: cluster_id.clone(), store_id, is_used: false };
         take_store(own, &reader.bucket, identity, node).await?;
     }
-    let start =
-        &StartupConfig { cluster: ExpectedCluster::Exactly(cluster_id.clone()), ..start.clone() };
+    let start = &start_of_restored(start, &cluster_id, &reader.image);
     format_unfinished(env, start, voters, &layout.id).await?;
     let total = logs.iter().map(|it| it.bytes_from(layout.local_start(it))).sum();
     let writer = LogWriter {
@@ -126,7 +127,7 @@ async fn write_directories(
         write_offset_files(disk, directory, &offsets).await.map_err(disk_error(directory))?;
     }
     let mut records = layout.records();
-    // The passwords in the new files win over the restored ones. The format reports a malformed list.
+    // The format reports a malformed list.
     records.extend(
         scram_argument::first_users(&start.layers, || env.random_u64()).unwrap_or_default(),
     );
@@ -146,6 +147,21 @@ async fn write_directories(
     logs.retain(|log| !log.holes.is_empty());
     logs.extend(decisions.into_iter().flat_map(|decisions| decisions.damaged));
     Ok(Restored { cluster_id, tiered_topics: layout.tiered.len(), damaged: logs })
+}
+
+/// The first users of the node's file seed only a cluster that has none. Their passwords may have
+/// been replaced since, because they had leaked.
+fn start_of_restored(
+    start: &StartupConfig,
+    cluster_id: &str,
+    saved: &MetadataImage,
+) -> StartupConfig {
+    let cluster = ExpectedCluster::Exactly(cluster_id.to_owned());
+    let mut start = StartupConfig { cluster, ..start.clone() };
+    if !saved.credentials.scram.is_empty() {
+        start.layers.set_startup(FIRST_USERS, None);
+    }
+    start
 }
 
 async fn format_unfinished(
