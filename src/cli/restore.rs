@@ -10,6 +10,7 @@ use ottla_admin::words::plural;
 use ottla_base::types::NodeId;
 use ottla_base::types::cold::ColdCollect;
 use ottla_config::config::builder::StartupConfig;
+use ottla_config::config::lifetimes::Lifetimes;
 use ottla_config::config::store::RETENTION_PAUSED;
 use ottla_metadata::topic::Topic;
 use ottla_os::TokioEnv;
@@ -17,6 +18,7 @@ use ottla_server::server::format::FirstVoters;
 use ottla_server::server::restore::choice::{Wanted, name_of};
 use ottla_server::server::restore::layout::RestoreOptions;
 use ottla_server::server::restore::{RestoreError, Restored, restore};
+use ottla_storage::remote::point_reader::PointReader;
 use serde_json::json;
 
 use self::missing::{damaged_records, excluded_records, fail_if_any, with_remedy};
@@ -149,7 +151,7 @@ fn restore_node(
         bar.set_length(total);
         bar.inc(bytes);
     };
-    let Restored { cluster_id, tiered_topics, damaged } = runtime
+    let Restored { cluster_id, tiered_topics, damaged, lifetimes } = runtime
         .block_on(restore(&reader, (&start, &voters), &options, &on_progress))
         .map_err(restore_failure)?;
     let (bytes, id, node) = (bar.position(), reader.point.id, start.config.node_id);
@@ -165,7 +167,7 @@ fn restore_node(
     if output.json {
         output.object(&json!({
             "point": id.number, "time_ms": id.time_ms, "cluster_id": cluster_id, "node_id": node, "bytes": bytes, "tiered_topics": tiered_topics,
-            "missing": missing, "not_backed_up": not_backed_up,
+            "missing": missing, "not_backed_up": not_backed_up, "options": reader.point.lifetimes.as_ref().map(|_| &lifetimes),
         }))?;
     }
     output.text(&format!(
@@ -182,8 +184,40 @@ fn restore_node(
             "The backup has no records of topic {topic} (backup.exclude.topics)."
         ))?;
     }
+    print_options(&mut output, &reader, &lifetimes)?;
     output.text(&format!("Retention by time is paused. To resume it: ottla config unset --all-brokers {RETENTION_PAUSED}"))?;
     fail_if_any(&missing)
+}
+
+/// Says what has become of the saved brokers' own options.
+fn print_options(
+    output: &mut Printer,
+    reader: &PointReader,
+    stored: &Lifetimes,
+) -> Result<(), Failure> {
+    for (name, value) in stored {
+        output.text(&format!(
+            "{name}={value} is set for all brokers, as the saved cluster had it. It overrides their \
+             files until you run: ottla config unset --all-brokers {name}"
+        ))?;
+    }
+    if reader.point.lifetimes.is_none() {
+        output.text(
+            "This point is of an earlier release, and lacks the retention and the cleanup policy of the \
+             brokers' files. Give the nodes those of the saved cluster.",
+        )?;
+    }
+
+    let of_brokers =
+        reader.image.configs.iter().filter(|(resource, _)| resource.broker_id().is_some());
+    let names = of_brokers.flat_map(|(_, options)| options.keys());
+    let lists: BTreeSet<_> = names.filter(|name| name.ends_with("ssl.crl.location")).collect();
+    for name in lists {
+        output.text(&format!(
+            "A saved broker had {name}, which is not restored. Without it, revoked certificates log in again."
+        ))?;
+    }
+    Ok(())
 }
 
 fn check_own_store(arguments: &Arguments, start: &StartupConfig) -> Result<(), Failure> {
@@ -227,7 +261,7 @@ fn restore_failure(error: RestoreError) -> Failure {
         RestoreError::NotEmpty(_) | RestoreError::StoreInUse(_) => {
             Failure::Request { code: CONFLICT, line }
         }
-        RestoreError::SameStore(_) => Failure::Config(vec![line]),
+        RestoreError::SameStore(_) | RestoreError::KeepsLess { .. } => Failure::Config(vec![line]),
         RestoreError::Disk { .. } => Failure::Disk(line),
         RestoreError::Remote(error) => with_remedy(store_failure(error)),
         RestoreError::Node(error) => node_failure(error),

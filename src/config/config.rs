@@ -26,6 +26,8 @@ pub mod group;
 pub mod http;
 mod images;
 pub mod layers;
+#[doc(hidden)]
+pub mod lifetimes;
 pub mod listener;
 #[doc(hidden)]
 pub mod mirror;

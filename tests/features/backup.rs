@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::harness::Machine;
+use super::harness::{Machine, SECURE_NODE, scram};
 use crate::single_broker::harness::eventually;
 
 const ORDERS: [&str; 3] = ["first order", "second order", "third order"];
@@ -81,12 +81,9 @@ fn a_corrupt_backup_is_reported_and_not_restored() {
     machine.try_run(&format!("restore --from {store} --data-dir data")).fails(65, "corrupt");
 }
 
-/// A node that makes a point only when it is asked to.
 fn machine_with_backup() -> Machine {
     let mut machine = Machine::new();
-    let store = machine.store();
-    let backup = "-D backup.enable=true -D backup.interval.ms=3600000 -D backup.hold.max.ms=10000";
-    machine.start(&format!("-D object.store.url={store} {backup}"));
+    machine.start(&machine.backup_flags());
     machine
 }
 
@@ -184,4 +181,43 @@ fn a_repeated_deletion_ends_one_that_was_interrupted_after_the_points() {
 
     machine.run(&delete);
     machine.try_run(&delete).fails(3, "has no restore point");
+}
+
+#[test]
+fn a_restore_with_the_first_files_keeps_the_password_that_has_replaced_the_first() {
+    let mut machine = Machine::new();
+    machine.start_secure(&format!("--data-dir data {}", machine.backup_flags()));
+    let first = scram("admin", machine.read("security/admin.password").trim());
+    let current = scram("admin", "current");
+    machine.pipe("current", &format!("user password admin --password-stdin {first}")).succeeds();
+    eventually("a point is complete", || {
+        machine.try_run(&format!("backup now {current}")).code == Some(0)
+    });
+    machine.kill();
+
+    machine.run(&format!("restore --from {} {SECURE_NODE} --data-dir new", machine.store()));
+    machine.serve(&format!("{SECURE_NODE} --data-dir new"));
+    machine.run(&format!("user list {current}"));
+    machine.try_run(&format!("user list {first}")).fails(6, "login");
+}
+
+#[test]
+fn a_restore_without_the_old_file_keeps_records_for_as_long_as_that_said() {
+    let mut machine = Machine::new();
+    let lifetimes = "-D log.retention.hours=-1 -D offsets.retention.minutes=99999";
+    machine.start(&format!("{} {lifetimes}", machine.backup_flags()));
+    machine.pipe("one", "produce orders").succeeds();
+    Point::make(&machine);
+    machine.kill();
+    fs::remove_dir_all(machine.path("data")).unwrap();
+
+    let restore = format!("restore --from {} --data-dir data", machine.store());
+    machine.try_run(&restore).fails(78, "offsets.retention.minutes=99999");
+    assert!(!machine.path("data").exists());
+    let printed = machine.run(&format!("{restore} -D offsets.retention.minutes=99999"));
+    assert!(printed.contains("log.retention.ms=-1 is set for all brokers"), "{printed}");
+
+    machine.start("");
+    let retention = machine.run("config get --topic orders retention.ms --json");
+    assert!(retention.contains(r#""value":"-1""#), "{retention}");
 }

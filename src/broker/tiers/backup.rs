@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use ottla_base::warn;
 
+use crate::config::lifetimes;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::store::{PutCondition, StoreError};
@@ -244,6 +245,7 @@ impl Backup {
         }
 
         let mut point = RestorePoint::new(id, &previous, (&image, previous.metadata), reports);
+        point.lifetimes = Some(lifetimes::of(&self.cluster.settings().layers));
         if !point.stale.is_empty() && point.last_complete.is_some() {
             // While a cluster stops, its brokers ask for points after others have left. A restore
             // would refuse such a point, although the one before it is complete. If a partition

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 
 use super::format::{self, FirstVoters};
 use crate::config::builder::{ExpectedCluster, StartupConfig};
+use crate::config::lifetimes::{self, Differences, Lifetimes};
 use crate::config::sasl::FIRST_USERS;
 use crate::controller::driver;
 use crate::directory::error::UNFINISHED_RESTORE;
@@ -21,7 +22,7 @@ use crate::env::Env;
 use crate::env::disk::Disk;
 use crate::env::erased::{Boxed, DynEnv};
 use crate::log::parallel::try_at_once;
-use crate::metadata::image::MetadataImage;
+use crate::metadata::image::{ConfigResource, MetadataImage};
 use crate::remote::bucket::{Bucket, RemoteError};
 use crate::remote::identity::{BROKERS, IDENTITY_KEY, RESERVE_KEY, StoreIdentity};
 use crate::remote::point::CutOffsets;
@@ -56,6 +57,10 @@ pub enum RestoreError {
         "{0} is in use; restore each node with the same --point and flags before its first start, or take a new prefix. Nothing was changed"
     )]
     StoreInUse(String),
+    #[error(
+        "the saved cluster had {name}={value}, and this node would keep less. Set that option in its file, to this value or another. Nothing was changed"
+    )]
+    KeepsLess { name: String, value: String },
     #[error(transparent)]
     Remote(#[from] RemoteError),
     #[error("cannot write {}: {error}", path.display())]
@@ -71,6 +76,8 @@ pub struct Restored {
     pub tiered_topics: usize,
     /// The logs that this node has read, and that have holes.
     pub damaged: Vec<StoredLog>,
+    /// The options of the saved brokers that the restore has set for all brokers.
+    pub lifetimes: Lifetimes,
 }
 
 /// Gets the bytes that were just downloaded, and about how many there are in all.
@@ -98,7 +105,9 @@ async fn write_directories(
     let own = Bucket::of_node(env, config, &start.layers)?;
     let sources: Vec<&str> =
         reader.image.restore_source_urls().chain([reader.bucket.url()]).collect();
+    let lifetimes = lifetimes_to_store(reader, start)?;
     let layout = RestoreLayout::new(&reader.point, &reader.image, options, config)
+        .with_lifetimes(&lifetimes)
         .with_facts(config, &sources);
     let cluster_id = given_cluster_id(start).unwrap_or(&layout.id).to_owned();
     let decisions = read_decisions(reader, options).await?;
@@ -146,7 +155,27 @@ async fn write_directories(
     }
     logs.retain(|log| !log.holes.is_empty());
     logs.extend(decisions.into_iter().flat_map(|decisions| decisions.damaged));
-    Ok(Restored { cluster_id, tiered_topics: layout.tiered.len(), damaged: logs })
+    Ok(Restored { cluster_id, tiered_topics: layout.tiered.len(), damaged: logs, lifetimes })
+}
+
+/// The options that the saved brokers had in their files, and the new cluster needs to keep the same.
+fn lifetimes_to_store(
+    reader: &PointReader,
+    start: &StartupConfig,
+) -> Result<Lifetimes, RestoreError> {
+    let Some(saved) = &reader.point.lifetimes else { return Ok(Lifetimes::new()) };
+
+    // What was set for all brokers at run time comes back with the metadata.
+    let mut layers = start.layers.clone();
+    let restored = reader.image.config(&ConfigResource::all_brokers()).iter();
+    layers
+        .set_cluster(restored.map(|(name, value)| (name.to_string(), value.to_string())).collect());
+
+    let Differences { stored, mut needed_in_files } = lifetimes::differences(saved, &layers);
+    match needed_in_files.pop_first().filter(|_| start.membership.is_broker) {
+        Some((name, value)) => Err(RestoreError::KeepsLess { name, value }),
+        None => Ok(stored),
+    }
 }
 
 /// The first users of the node's file seed only a cluster that has none. Their passwords may have

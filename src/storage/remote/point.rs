@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::block::RemoteBlock;
 use super::format::{ObjectId, Stored, appended_field};
 use super::manifest::{Manifest, RemoteSegment};
+use crate::config::lifetimes::Lifetimes;
 use crate::log::epochs::LeaderEpochs;
 use crate::metadata::image::{MetadataImage, Provenance};
 use crate::metadata::image_writer;
@@ -59,6 +60,10 @@ pub struct RestorePoint {
     /// partial, and may have grown beyond their ends here. `None` in a point of an earlier release.
     #[serde(deserialize_with = "appended_field")]
     pub stale_excluded: Option<Vec<TopicIdPartition>>,
+    /// How long the broker that made the point kept records and offsets, unless a topic had its own
+    /// option. `None` in a point of an earlier release.
+    #[serde(deserialize_with = "appended_field")]
+    pub lifetimes: Option<Lifetimes>,
 }
 
 /// A partition on its leader, at the instant of a restore point.

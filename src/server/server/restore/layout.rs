@@ -8,6 +8,7 @@ use siphasher::sip128::SipHasher;
 
 use crate::config::broker::BrokerConfig;
 use crate::config::layers::Layers;
+use crate::config::lifetimes::Lifetimes;
 use crate::config::mirror;
 use crate::config::replicas::MIN_ISR;
 use crate::config::store::{
@@ -156,6 +157,17 @@ impl RestoreLayout {
             set(RESTORE_SOURCES.name, &sources.join(", "));
         }
 
+        self.image.store_config(cluster, overrides);
+        self
+    }
+
+    /// Sets these options for all brokers.
+    pub fn with_lifetimes(mut self, lifetimes: &Lifetimes) -> RestoreLayout {
+        let cluster = ConfigResource::all_brokers();
+        let mut overrides = self.image.stored_config(&cluster).clone();
+        overrides.extend(
+            lifetimes.iter().map(|(name, value)| (name.as_str().into(), value.as_str().into())),
+        );
         self.image.store_config(cluster, overrides);
         self
     }
