@@ -29,6 +29,7 @@ mod growth;
 pub mod handle;
 pub mod heartbeat_connections;
 pub mod heartbeat_scans;
+mod internal_topics;
 pub mod min_isr;
 mod mirrors;
 pub mod mutation_quota;

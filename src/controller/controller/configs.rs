@@ -510,6 +510,7 @@ fn check_changes(
             &resource.name,
             changes.get(TIERED).and_then(Option::as_ref),
         )?;
+        super::internal_topics::check_changes(context.image, &resource.name, changes)?;
         super::mirrors::check_changes(context.image, &resource.name, changes)?;
         super::schemas::check_changes(context.image, &resource.name, changes, current)?;
     }

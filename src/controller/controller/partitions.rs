@@ -109,6 +109,7 @@ fn create_one(
         return Err(ApiError { code: ErrorCode::UnknownTopicOrPartition, message: None });
     };
     super::schemas::check_not_owned(context.image, &topic.name, "another partition")?;
+    super::internal_topics::check_may_grow(&topic.name)?;
     let (has, wanted) = (topic.partition_count(), requested.count);
     if wanted == has {
         let message = format!("Topic already has {has} partition(s).");
