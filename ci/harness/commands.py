@@ -2,6 +2,7 @@
 
 import json
 import os
+import ssl
 import subprocess
 import urllib.error
 import urllib.request
@@ -35,10 +36,11 @@ def flags(flag: str, options: dict[str, Any]) -> list[str]:
     return [part for key, value in options.items() for part in (flag, f"{key}={value}")]
 
 
-def get(url: str) -> tuple[int | None, str]:
+def get(url: str, tls: ssl.SSLContext | None = None) -> tuple[int | None, str]:
     """The status and the text. The status is None if nobody answers."""
+    handlers = [urllib.request.ProxyHandler({}), *([urllib.request.HTTPSHandler(context=tls)] if tls else [])]
     try:
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=60) as response:
+        with urllib.request.build_opener(*handlers).open(url, timeout=60) as response:
             return response.status, response.read().decode()
     except urllib.error.HTTPError as error:
         return error.code, error.read().decode()

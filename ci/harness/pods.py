@@ -6,6 +6,7 @@ A pod is a loopback address and a directory. Its host names are real: a mount na
 import base64
 import os
 import re
+import ssl
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -136,7 +137,13 @@ class Pods:
         assert self.processes[index].poll() is None, self.log(index)
         request = self.container[kind]["httpGet"]
         ports = {port["name"]: port["containerPort"] for port in self.container["ports"]}
-        return get(f"http://{address(index)}:{ports[request['port']]}{request['path']}")[0]
+        scheme = request.get("scheme", "HTTP").lower()
+
+        # A kubelet checks no certificate.
+        tls = ssl.create_default_context()
+        tls.check_hostname = False
+        tls.verify_mode = ssl.CERT_NONE
+        return get(f"{scheme}://{address(index)}:{ports[request['port']]}{request['path']}", tls)[0]
 
     def wait_until_ready(self, *indexes: int) -> None:
         wait_until(lambda: all(self.probe(index) == 200 for index in indexes))
