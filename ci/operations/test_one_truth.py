@@ -35,7 +35,7 @@ def test_a_full_disk_is_the_same_trouble_everywhere_until_there_is_room(new_brok
     """The disk is a tmpfs that only the node sees."""
     node = new_broker(HTTP)
     node.data.mkdir()
-    mount = 'mount -t tmpfs -o size=8m tmpfs "$0" && exec "$@"'
+    mount = 'mount -t tmpfs -o size=8m,mode=770 tmpfs "$0" && exec "$@"'
     node.launcher = ("unshare", "--map-root-user", "--mount", "sh", "-c", mount, str(node.data))
     assert "warnings" not in ottla_json(node.start(), "cluster", "health")
 
