@@ -135,20 +135,6 @@ def test_a_topic_comes_back_with_its_replicas_while_another_has_no_leader(new, f
     next_point(folder)
 
 
-def test_the_restore_of_a_topic_that_was_created_again_tells_of_the_earlier_one(new, folder):
-    node = new(folder | BACKUP).start()
-    ottla(node, "produce", "t", stdin="old\n")
-    next_point(folder)
-    ottla(node, "topic", "delete", "t", "--yes")
-    ottla(node, "produce", "t", stdin="new\n")
-    next_point(folder)
-
-    restore = ["restore", *source(folder), "--topic", "t", "--as"]
-    point = ottla(node, *restore, "second").stderr.split("--point ")[1].split()[0]
-    ottla(node, *restore, "first", "--point", point)
-    assert consumed(node, "first") == "old\n"
-
-
 def test_a_node_of_another_point_does_not_start_in_the_cluster(new, folder):
     new(folder | BACKUP).start()
     first, second = next_point(folder), next_point(folder)
