@@ -1,6 +1,6 @@
 """The CPU time of a scrape with a login, beside that of one without. Exits with 1 if the target is missed.
 
-Two nodes with the same topics are scraped in turns. They differ only in whether `metrics.users` has `User:ANONYMOUS`.
+Two nodes with the same topics are scraped in turns. They differ only in whether `metrics.readers` has `User:ANONYMOUS`.
 """
 
 import argparse
@@ -39,7 +39,7 @@ def ratio(partitions: int, count: int) -> float:
     """Prints the CPU time of both kinds of scrape, and returns their ratio."""
 
     def start(metrics_user: str) -> SecureCluster:
-        cluster = SecureCluster(["ottla"], {"http.listener": "127.0.0.1:0", "http.client.listener": "SASL", "metrics.users": metrics_user})
+        cluster = SecureCluster(["ottla"], {"http.listener": "127.0.0.1:0", "http.client.listener": "SASL", "metrics.readers": metrics_user})
         stack.callback(cluster.discard)
         cluster.start().create_topics("orders", partitions=partitions)
         return cluster
