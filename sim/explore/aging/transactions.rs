@@ -395,6 +395,7 @@ impl Known {
     fn decide(&mut self, aborts: bool, version: i16, raises: bool, spare: ProducerId, now_ms: i64) {
         let was_open = self.state == Ongoing;
         self.state = if aborts { PrepareAbort } else { PrepareCommit };
+        self.updated_ms = now_ms;
         self.decided_for = Some(self.producer);
         self.raises_epoch = version >= EPOCHS_RAISED_SINCE;
         self.producer.epoch += i16::from(raises);
