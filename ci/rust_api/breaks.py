@@ -9,6 +9,11 @@ from pathlib import Path
 
 from promises import HIDDEN_BUT_PROMISED, Crate, Promises
 
+# The breaks from which users gain, and for which docs/upgrade.md has the step.
+ANNOUNCED = {
+    "changed: exhaustive fields of ottla::protocol::messages::write_txn_markers_request::WritableTxnMarker",
+}
+
 
 def breaks(released: Crate, today: Crate) -> list[str]:
     promised = Promises(released, released.documented).values
@@ -48,9 +53,9 @@ def main() -> None:
         print("The next release will promise these, too. Mark as #[doc(hidden)] what only our own crates need:")
         print("\n".join(f"  {path}" for path in added))
 
-    if found := breaks(released, today):
+    if found := [line for line in breaks(released, today) if line not in ANNOUNCED]:
         raise SystemExit("\n".join([*found, "Programs that use the last release may no longer compile."]))
-    print(f"All {len(released.documented)} public paths of the release keep their promises.")
+    print(f"All {len(released.documented)} public paths of the release keep their promises, apart from the announced breaks.")
 
 
 if __name__ == "__main__":
