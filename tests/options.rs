@@ -88,7 +88,6 @@ fn broker_options_are_kafkas() {
         "console.threads",
         "http.listener",
         "log.retention.time.paused",
-        "metrics.readers",
         "metrics.series.max",
         // Kafka has it, and does not describe it.
         "share.coordinator.state.topic.prune.interval.ms",

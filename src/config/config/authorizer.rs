@@ -5,6 +5,7 @@ use super::builder::StartupConfigError;
 use super::layers::Layers;
 use super::listener::Listeners;
 use super::option::{Kind, OptionValue};
+use super::sasl::METRICS_READERS;
 
 pub const STANDARD_AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
 
@@ -70,12 +71,26 @@ impl BrokerConfig {
     }
 }
 
+/// The principals that may read the metrics without any other right.
+#[doc(hidden)]
+pub fn metrics_readers(layers: &Layers) -> SuperUsers {
+    SuperUsers::parse(layers.startup(METRICS_READERS).map_or("", |setting| &setting.value))
+}
+
 /// Returns the warnings.
 pub(super) fn check(
     config: &BrokerConfig,
     layers: &Layers,
     listeners: &Listeners,
 ) -> Result<Vec<String>, StartupConfigError> {
+    if let Some(setting) = layers.startup(METRICS_READERS) {
+        SuperUsers::check_text(&setting.value).map_err(|problem| StartupConfigError::Unusable {
+            name: METRICS_READERS.to_owned(),
+            origin: setting.origin.clone(),
+            problem,
+        })?;
+    }
+
     let mut warnings = Vec::new();
     if !config.authorizer_class_name.is_set {
         return check_without_authorizer(config, layers).map(|()| warnings);
@@ -168,6 +183,12 @@ mod tests {
             let error = build(&[&class, bad]).unwrap_err();
             assert!(error.contains(why), "{error}");
         }
+    }
+
+    #[test]
+    fn a_reader_of_the_metrics_is_a_principal() {
+        assert!(build(&["metrics.readers=User:a;User:CN=b,O=c"]).is_ok());
+        assert!(build(&["metrics.readers=prometheus"]).unwrap_err().contains("User:prometheus"));
     }
 
     #[test]

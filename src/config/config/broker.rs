@@ -92,9 +92,6 @@ options! {
     console_threads: i32 = "1" in at_least(1), "console.threads", ReadOnly;
     /// The most series about topics, partitions, groups and clients in /metrics. Further ones are dropped.
     metrics_series_max: i32 = "500000" in at_least(0), "metrics.series.max", ClusterWide;
-    /// The principals that may read /metrics without Describe on the cluster, with semicolons between them.
-    /// With User:ANONYMOUS among them, it needs no login.
-    metrics_readers: SuperUsers = "" in any(), "metrics.readers", ReadOnly;
     /// With org.apache.kafka.metadata.authorizer.StandardAuthorizer the ACLs decide what a client may do.
     /// Without it every client may do everything.
     authorizer_class_name: AuthorizerClass = "" in any(), "authorizer.class.name", ReadOnly;

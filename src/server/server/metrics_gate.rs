@@ -11,6 +11,7 @@ use hyper::StatusCode;
 use super::console::NodeBackend;
 use super::header_logins::{self, HeaderLogins, NotAdmitted};
 use super::scrape::Scraper;
+use crate::config::authorizer::metrics_readers;
 use crate::console::guard::Guard;
 use crate::http::message::{Body, Request, Response, response, text};
 use crate::metrics::exposition::CONTENT_TYPE;
@@ -63,9 +64,8 @@ impl MetricsGate {
 
     async fn admit(&self, backend: &NodeBackend, request: &Request) -> Result<(), Refusal> {
         let broker = backend.broker();
-        let settings = broker.settings();
-        let is_listed =
-            |user: &Principal| settings.config.metrics_readers.0.contains(&user.to_string());
+        let readers = metrics_readers(&broker.settings().layers);
+        let is_listed = |user: &Principal| readers.0.contains(&user.to_string());
 
         // Without logins the gate would ask for TLS and for the address of a Kafka listener, which
         // protect records. Prometheus needs neither.
