@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 
 /// Functions of these names change nothing.
-const READS: &str = "active_ids add_times all_versions at between_brokers check check_sees_all \
-    check_sees_all_topics credentials describe describe_open entry excess fenced_broker find \
+const READS: &str = "active_ids add_times all_versions at between_brokers check \
+    check_keeps_administrator check_sees_all check_sees_all_topics \
+    credentials describe describe_open entry excess fenced_broker find \
     find_all first_timestamp_ms flaw group_or_new implied_targets is_stale latest_versions level \
     list may_remove_throttle measure metadata names obstacle of_both of_copy of_entity of_group \
     of_groups of_topics of_transactions omissions open partitions plan policy problems read \
