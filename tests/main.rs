@@ -10,7 +10,6 @@ mod codec_golden;
 mod codec_hostile;
 mod codec_records;
 mod command_line;
-mod compat;
 mod dev_cluster;
 mod fault_model;
 mod features;

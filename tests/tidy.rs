@@ -482,17 +482,7 @@ fn there_is_one_path_to_each_thing() {
     for source in all_sources().filter(|source| !source.is_unit_test() && !is_facade(source)) {
         let name = source.name();
         assert!(!name.ends_with("/mod.rs"), "{name}: name it after its folder, beside the folder");
-        let code: Vec<_> = source.code().collect();
-        for (at, line) in code.iter().enumerate() {
-            // A public module that has moved leaves a deprecated one, with one re-export.
-            if let [.., attribute, module] = &code[..at]
-                && attribute.starts_with("#[deprecated")
-                && module.starts_with("pub mod ")
-                && module.ends_with('{')
-            {
-                continue;
-            }
-
+        for line in source.code() {
             let line = line.trim();
             let is_use = line.starts_with("use ") || line.starts_with("pub use ");
             assert!(!(is_use && line.ends_with("::*;")), "{name}: import by name: {line}");

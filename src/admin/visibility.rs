@@ -9,7 +9,6 @@ use crate::protocol::error::ErrorCode;
 
 /// No rule names this topic, so only a user who may describe all topics learns that it does not
 /// exist.
-#[doc(hidden)]
 pub const ANY_TOPIC: &str = "-any-topic-";
 /// The broker that is asked may be down and not fenced yet.
 const REPORT_WAIT_MAX: Duration = Duration::from_secs(2);

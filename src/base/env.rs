@@ -18,18 +18,14 @@ use self::net::{Conn, Net};
 use crate::types::bound::{Bound, Branch, Work};
 
 pub mod clock;
-#[doc(hidden)]
 pub mod counter;
 pub mod disk;
-#[doc(hidden)]
 pub mod erased;
 pub mod kerberos;
 pub mod loggers;
 pub mod net;
-#[doc(hidden)]
 pub mod nonblocking;
 pub mod probe;
-#[doc(hidden)]
 pub mod shards;
 pub mod store;
 pub mod usage;
@@ -74,7 +70,6 @@ pub trait Env: Clone + Send + Sync + 'static {
 
     /// The value at which a counter starts, or 0 for its usual start. All nodes of a cluster give
     /// the same answer, and that of an epoch fits an `i32`.
-    #[doc(hidden)]
     fn first_value(&self, _counter: counter::Counter<'_>) -> i64 {
         0
     }
@@ -86,19 +81,16 @@ pub trait Env: Clone + Send + Sync + 'static {
     }
 
     /// A simulation makes bounds small. Each stays the same while a node runs.
-    #[doc(hidden)]
     fn bound(&self, bound: Bound) -> usize {
         bound.in_production()
     }
 
     /// One of `Bound::TIMES`.
-    #[doc(hidden)]
     fn duration(&self, bound: Bound) -> Duration {
         Duration::from_millis(self.bound(bound) as u64)
     }
 
     /// Reports a rare branch to the simulator.
-    #[doc(hidden)]
     fn on_branch(&self, _branch: Branch) {}
 
     /// The levels of the log, if a node may change them.
@@ -133,7 +125,6 @@ pub trait Env: Clone + Send + Sync + 'static {
 
     /// As `spawn`, for votes and heartbeats, and for what they wait for. Such a task does not wait
     /// for its turn among those of clients.
-    #[doc(hidden)]
     fn spawn_urgent(
         &self,
         name: &'static str,
@@ -207,7 +198,6 @@ pub trait Env: Clone + Send + Sync + 'static {
 }
 
 /// The branches that a simulation counts.
-#[doc(hidden)]
 pub trait Branches: Env {
     /// Whether a step with this amount has no room for more.
     fn reaches(&self, bound: Bound, amount: usize) -> bool {
@@ -235,7 +225,6 @@ pub trait Branches: Env {
 impl<E: Env> Branches for E {}
 
 /// Returns at its second poll. Unlike a runtime's own yield, it works on any thread.
-#[doc(hidden)]
 pub fn yield_once() -> impl Future<Output = ()> + Send {
     let mut yielded = false;
     poll_fn(move |context| {

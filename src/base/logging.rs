@@ -20,7 +20,6 @@ macro_rules! log_target {
 
 /// The faults that explain an ERROR line on a node without damaged data. A line names its own with
 /// `cause:`, which is not printed. The simulator fails a run that has the line and not the fault.
-#[doc(hidden)]
 pub mod cause {
     /// A disk call of this process has failed.
     pub const FAILED_CALL: &str = "failed call";

@@ -11,31 +11,19 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 
 pub mod address;
-#[doc(hidden)]
 pub mod bound;
-#[doc(hidden)]
 pub mod client_key;
-#[doc(hidden)]
 pub mod cold;
-#[doc(hidden)]
 pub mod csv_field;
 pub mod date;
-#[doc(hidden)]
 pub mod iso_duration;
-#[doc(hidden)]
 pub mod log_limiter;
 pub mod partition_map;
-#[doc(hidden)]
 pub mod rate_limit;
-#[doc(hidden)]
 pub mod rate_limits;
-#[doc(hidden)]
 pub mod retry_warning;
-#[doc(hidden)]
 pub mod shell;
-#[doc(hidden)]
 pub mod steps;
-#[doc(hidden)]
 pub mod work_count;
 
 /// A position in a partition's log. Offsets start at 0.

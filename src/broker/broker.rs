@@ -78,28 +78,6 @@ pub mod tls;
 pub(crate) mod trouble;
 mod unconfirmed_leaders;
 
-#[deprecated = "use `coordination::coordinators`"]
-pub mod coordinators {
-    pub use crate::coordination::coordinators::GroupCoordinator;
-}
-
-#[deprecated = "use `coordination::transactions`"]
-pub mod transactions {
-    pub use crate::coordination::transactions::{
-        BegunJoin, Join, JoinCall, TransactionCoordinator,
-    };
-}
-
-#[deprecated = "use `queues::share_partitions`"]
-pub mod share_partitions {
-    pub use crate::queues::share_partitions::probes;
-}
-
-#[deprecated = "use `config::settings::Settings`"]
-pub type Settings = settings::Settings;
-#[deprecated = "use `storage::NotHosted`"]
-pub type NotHosted = storage::NotHosted;
-
 pub struct Broker {
     cluster_id: String,
     cluster: Arc<ClusterView>,

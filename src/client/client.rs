@@ -26,7 +26,6 @@ use crate::types::{LeaderEpoch, NodeId, TopicId};
 
 pub mod aborted;
 pub mod admin;
-#[doc(hidden)]
 pub mod any_request;
 pub mod connection;
 pub mod consumer;
@@ -35,7 +34,6 @@ mod failover;
 pub mod fetch;
 pub mod fetch_session;
 pub mod group;
-#[doc(hidden)]
 pub mod login;
 pub mod offsets;
 mod older_brokers;
@@ -46,11 +44,8 @@ pub mod queue;
 pub mod retry;
 pub mod security;
 pub mod share;
-#[doc(hidden)]
 pub mod shared;
-#[doc(hidden)]
 pub mod store;
-#[doc(hidden)]
 pub mod web;
 
 #[derive(Clone, Debug)]
@@ -121,7 +116,6 @@ impl CallError {
     }
 
     /// Whether another node answers at the address than the expected one.
-    #[doc(hidden)]
     pub fn is_other_node(&self) -> bool {
         let CallError::Unreachable { source, .. } = self else { return false };
         source.get_ref().is_some_and(|cause| cause.is::<connection::OtherNode>())

@@ -11,12 +11,10 @@ mod bitnami_users;
 pub mod broker;
 pub mod builder;
 pub mod client_metrics;
-#[doc(hidden)]
 pub mod cordon;
 pub mod describe;
 pub mod docs;
 mod doubt;
-#[doc(hidden)]
 pub mod durability;
 pub mod encoding;
 pub mod environment;
@@ -26,42 +24,31 @@ pub mod group;
 pub mod http;
 mod images;
 pub mod layers;
-#[doc(hidden)]
 pub mod lifetimes;
 pub mod listener;
-#[doc(hidden)]
 pub mod mirror;
 pub mod option;
-#[doc(hidden)]
 pub mod per_listener;
 pub mod properties;
 pub mod quorum;
 pub mod quota;
 mod redact;
-#[doc(hidden)]
 pub mod replicas;
-#[doc(hidden)]
 pub mod safeguards;
-#[doc(hidden)]
 pub mod sasl;
-#[doc(hidden)]
 pub mod schemas;
-#[doc(hidden)]
 pub mod second_cluster;
 mod security;
 pub mod settings;
-#[doc(hidden)]
 pub mod share;
 mod single_node;
 mod spelling;
 pub mod store;
 pub mod stored;
-#[doc(hidden)]
 pub mod substitute;
 pub mod suggest;
 #[cfg(test)]
 mod tests;
-#[doc(hidden)]
 pub mod tls;
 pub mod toml_text;
 pub mod topic;

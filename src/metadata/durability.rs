@@ -15,7 +15,6 @@ impl MetadataImage {
     }
 
     /// As `durability_warnings`, but only counts the resources that are not `visible`.
-    #[doc(hidden)]
     pub fn visible_durability_warnings(
         &self,
         node: NodeId,
@@ -32,7 +31,6 @@ impl MetadataImage {
 
     /// As `durability_warnings`, for the options of the `changed` resources that `before` did not
     /// have with that value.
-    #[doc(hidden)]
     pub fn new_durability_warnings(
         &self,
         node: NodeId,

@@ -22,7 +22,6 @@ const FILES_SHARE: usize = 16;
 const FILES_MIN: usize = 24;
 
 /// Dropping it ends all tasks, and waits for all threads. That must not happen inside a runtime.
-#[doc(hidden)]
 pub struct EmbeddedRuntime {
     runtime: Option<Runtime>,
     env: TokioEnv,
@@ -68,7 +67,6 @@ impl EmbeddedTasks {
 }
 
 impl EmbeddedRuntime {
-    #[doc(hidden)]
     pub fn new(worker_threads: usize) -> io::Result<EmbeddedRuntime> {
         let runtime = runtime_builder().worker_threads(worker_threads).build()?;
         let limit = getrlimit(Resource::Nofile).current.and_then(|it| usize::try_from(it).ok());
@@ -86,18 +84,15 @@ impl EmbeddedRuntime {
         Ok(EmbeddedRuntime { runtime: Some(runtime), env, tasks })
     }
 
-    #[doc(hidden)]
     pub fn env(&self) -> TokioEnv {
         self.env.clone()
     }
 
-    #[doc(hidden)]
     pub fn handle(&self) -> &Handle {
         &self.env.0.runtime
     }
 
     /// Waits until a task panics, and returns its name.
-    #[doc(hidden)]
     pub async fn panicked(&self) -> &'static str {
         let mut panics = self.tasks.panics.subscribe();
         let task = panics.wait_for(Option::is_some).await.expect("the sender is here");

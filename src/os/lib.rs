@@ -64,12 +64,10 @@ use crate::env::store::{Store, StoreError, StoreOptions};
 use crate::env::{Env, Task};
 
 mod blocking;
-#[doc(hidden)]
 pub mod bulk;
 mod calls;
 pub mod clock;
 pub mod disk;
-#[doc(hidden)]
 pub mod embedded;
 #[cfg(any(feature = "gssapi", all(test, target_env = "gnu")))]
 mod exit_guard;
@@ -81,16 +79,13 @@ pub mod lock;
 pub mod loggers;
 pub mod net;
 mod permits;
-#[doc(hidden)]
 pub mod private;
 mod resolver;
 mod send;
 mod spare_worker;
 mod store;
-#[doc(hidden)]
 pub mod sys;
 mod tls;
-#[doc(hidden)]
 pub mod transfer;
 mod urgent;
 mod usage;
@@ -166,7 +161,6 @@ impl TokioEnv {
     }
 
     /// For tests, on Linux, of the calls that other systems use.
-    #[doc(hidden)]
     pub fn portable(runtime: Handle) -> TokioEnv {
         TokioEnv::build(&sys::portable::Portable, runtime, Descriptors::of(1024), None, None)
     }

@@ -17,13 +17,13 @@ pub(super) fn measure(runtime: &Handle, spare: Option<&SpareWorker>) -> Usage {
     let busy = busy.saturating_sub(spare.map_or(Duration::ZERO, SpareWorker::ended_sleep));
     let process = NATIVE.usage();
 
-    let mut usage = Usage::default();
-    usage.cpu = Duration::new(cpu.tv_sec as u64, cpu.tv_nsec as u32);
-    usage.busy = busy / (workers.len() - usize::from(spare.is_some())) as u32;
-    usage.resident_bytes = process.resident_bytes;
-    usage.open_descriptors = process.open_descriptors;
-    usage.descriptors_max = getrlimit(Resource::Nofile).current;
-    usage.disk_read_bytes = process.disk_read_bytes;
-    usage.disk_written_bytes = process.disk_written_bytes;
-    usage
+    Usage {
+        cpu: Duration::new(cpu.tv_sec as u64, cpu.tv_nsec as u32),
+        busy: busy / (workers.len() - usize::from(spare.is_some())) as u32,
+        resident_bytes: process.resident_bytes,
+        open_descriptors: process.open_descriptors,
+        descriptors_max: getrlimit(Resource::Nofile).current,
+        disk_read_bytes: process.disk_read_bytes,
+        disk_written_bytes: process.disk_written_bytes,
+    }
 }

@@ -120,7 +120,6 @@ pub fn decode_response<R: Request>(
 }
 
 /// As `decode_response`, with the memory budget of `reader`.
-#[doc(hidden)]
 pub fn read_response<R: Request>(
     reader: &mut Reader,
     version: i16,

@@ -45,16 +45,13 @@
 
 use ottla_base::types;
 
-#[doc(hidden)]
 pub mod acknowledge;
 pub mod api;
 mod conversions;
 pub mod error;
 pub mod frame;
-#[doc(hidden)]
 pub mod layouts;
 pub mod messages;
-#[doc(hidden)]
 pub mod mirror;
 pub mod queue;
 pub mod records;

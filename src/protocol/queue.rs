@@ -4,12 +4,10 @@ use serde::{Deserialize, Serialize};
 
 /// Begins an Envelope that asks a broker for its `InFlight`s. The name of the group follows, and the response is a
 /// JSON array. No request of Kafka begins so.
-#[doc(hidden)]
 pub const IN_FLIGHT_MARK: &[u8] = b"\xff\xffqueue1";
 
 /// The records of a share group that only the leader of their partition knows of.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct InFlight {
     pub topic: String,
     pub partition: i32,
@@ -22,7 +20,6 @@ pub struct InFlight {
 }
 
 /// The headers of a dead letter. All but the last five are those of KIP-1191.
-#[doc(hidden)]
 pub mod header {
     use crate::records::record::{Header, Record};
 

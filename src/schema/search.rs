@@ -153,13 +153,11 @@ impl Query {
     }
 
     /// Whether it looks at the key, at the value, or at a header for which `is_wanted` holds.
-    #[doc(hidden)]
     pub fn reads_content(&self, is_wanted: fn(&str) -> bool) -> bool {
         self.words.is_some() || self.slots.has_content(is_wanted)
     }
 
     /// What must be decoded of a record before it is evaluated.
-    #[doc(hidden)]
     pub fn wanted(&self) -> Wanted {
         match self.words {
             Some(Words::Text(_)) => {
@@ -171,7 +169,6 @@ impl Query {
     }
 
     /// Whether each comparison has had two sides of one type in some record.
-    #[doc(hidden)]
     pub fn has_met_types(&self) -> bool {
         self.met.values().all(|met| met.has_same_class())
     }
@@ -188,7 +185,6 @@ impl Query {
     }
 
     /// `branches` are those of the decoded key and value that the candidate has.
-    #[doc(hidden)]
     pub fn evaluate_decoded(
         &mut self,
         candidate: Candidate<'_>,

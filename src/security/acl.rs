@@ -203,7 +203,6 @@ impl Acl {
     }
 
     /// Whether each field has a meaning here. Another broker may have stored other codes.
-    #[doc(hidden)]
     pub fn is_readable(&self) -> bool {
         ResourceType::ALL.contains(&self.resource_type())
             && Permission::ALL.contains(&self.permission())
@@ -213,13 +212,11 @@ impl Acl {
     }
 
     /// As `covers_name`, but an unknown pattern covers all names.
-    #[doc(hidden)]
     pub fn may_cover_name(&self, name: &str) -> bool {
         !self.has_known_pattern() || self.covers_name(name)
     }
 
     /// Whether this ACL denies the operation, if each unreadable field has its widest meaning.
-    #[doc(hidden)]
     pub fn may_deny(&self, operation: Operation, address: IpAddr) -> bool {
         self.permission() != Permission::Allow
             && (!Operation::ALL.contains(&self.operation()) || self.covers_operation(operation))

@@ -16,7 +16,6 @@ use crate::principal::Principal;
 use crate::types::Instant;
 
 /// How long the repeats of a refusal are counted before their line is written.
-#[doc(hidden)]
 pub const INTERVAL: Duration = Duration::from_secs(10);
 /// The operation of a refused login.
 const LOGIN: &str = "Login";
@@ -37,7 +36,6 @@ pub struct Refusal<'a> {
 
 /// A change that the active controller has decided. No field may hold a secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Change {
     /// Such as `CreateAcl`.
     pub action: &'static str,
@@ -99,7 +97,6 @@ impl Audit {
         }
     }
 
-    #[doc(hidden)]
     pub fn refused_handshake(&self, now: Instant, listener: &str, host: IpAddr, reason: &str) {
         let principal = &Principal::anonymous().to_string();
         let resource = &format!("Listener:{listener}");
@@ -115,13 +112,11 @@ impl Audit {
     }
 
     /// Returns when a `flush` will be needed. Its caller waits for `INTERVAL` first.
-    #[doc(hidden)]
     pub async fn wait_for_refusal(&self) {
         self.begun.notified().await;
     }
 
     /// Writes the repeats that have no line yet.
-    #[doc(hidden)]
     pub fn flush(&self) {
         let State { repeats, logins, requests, .. } = self.state().take();
         repeats
@@ -223,7 +218,6 @@ impl Line {
 
 impl Change {
     /// `by` is the client; `None` stands for the controller itself. `offset` is that of the record.
-    #[doc(hidden)]
     pub fn write(&self, by: Option<(Principal, IpAddr)>, offset: i64) {
         let (action, subject) = (self.action, self.subject.as_str());
         let principal = by.as_ref().map_or("controller".to_owned(), |(it, _)| it.to_string());

@@ -17,43 +17,31 @@ use crate::config::listener::ListenerRole;
 use crate::types::{Instant, TopicId};
 
 /// Messages of a login above 8 KiB.
-#[doc(hidden)]
 pub const LARGE_LOGIN_FRAMES: Limit = Limit { all: 48, each: 16 };
 /// Bodies of HTTP requests above 64 KiB.
-#[doc(hidden)]
 pub const LARGE_HTTP_BODIES: Limit = Limit { all: 8, each: 4 };
 /// Logins at the console, also those that wait.
-#[doc(hidden)]
 pub const CONSOLE_LOGINS: Limit = Limit { all: 24, each: 12 };
 /// Each attempt that fails is held back, so this bounds how fast passwords can be tried there.
-#[doc(hidden)]
 pub const CONSOLE_ATTEMPTS: Limit = Limit { all: 6, each: 4 };
-#[doc(hidden)]
 pub const CONSOLE_REQUESTS: Limit = Limit { all: 64, each: 40 };
-#[doc(hidden)]
 pub const CONSOLE_SEARCHES: Limit = Limit { all: 12, each: 8 };
-#[doc(hidden)]
 pub const CONSOLE_DOWNLOADS: Limit = Limit { all: 6, each: 4 };
 /// Logins at the schema registry, also those that wait. A fleet of producers starts at once.
-#[doc(hidden)]
 pub const REGISTRY_LOGINS: Limit = Limit { all: 1024, each: 256 };
-#[doc(hidden)]
 pub const REGISTRY_REQUESTS: Limit = Limit { all: 1024, each: 256 };
 /// Different refusals in one interval of the audit log. Logins have as many again.
 pub(crate) const AUDIT_LINES: Limit = Limit { all: 5_000, each: 200 };
 /// Of each pool of memory for requests and responses, in quarters.
-#[doc(hidden)]
 pub const REQUEST_MEMORY: Limit = Limit { all: 4, each: 3 };
 
 /// The CPU time that one step of a request may take on a thread that serves connections.
-#[doc(hidden)]
 pub const STEP_TIME_MAX: Duration = Duration::from_millis(5);
 /// After a longer step, the peer's requests run on other threads for so many times as long.
 const DEMOTION_FACTOR: u32 = 100;
 const DEMOTION_MAX: Duration = Duration::from_secs(60);
 
 /// After this time on its thread, a connection lets the others run, unless it is the only busy one.
-#[doc(hidden)]
 pub const SLICE_TIME: Duration = Duration::from_micros(200);
 /// The only busy connection keeps its thread so long. A pause within a burst of writes would split its fsync.
 const LONE_TIME_MAX: Duration = Duration::from_millis(2);
@@ -65,7 +53,6 @@ const PAUSE_ROUNDS_MAX: usize = 32;
 const NEVER_CLOSED: &str = "nobody closes the semaphore";
 
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub struct Limit {
     pub all: usize,
     pub each: usize,
@@ -73,7 +60,6 @@ pub struct Limit {
 
 /// The bytes that the requests of one user may take at the console.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub struct ConsoleMemory {
     /// All that one request keeps of the brokers' answers, with what it makes of them.
     pub request: usize,
@@ -105,7 +91,6 @@ impl ConsoleMemory {
 
 /// Whose share is charged.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[doc(hidden)]
 pub enum Spender {
     User(Box<str>),
     /// A peer that has not logged in.
@@ -116,7 +101,6 @@ pub enum Spender {
     Topic(TopicId),
 }
 
-#[doc(hidden)]
 pub struct Budget {
     all: Arc<Semaphore>,
     each: usize,
@@ -124,14 +108,12 @@ pub struct Budget {
 }
 
 /// Units of a budget. Dropping it gives them back.
-#[doc(hidden)]
 pub struct Turn {
     _of_all: OwnedSemaphorePermit,
     _of_share: OwnedSemaphorePermit,
 }
 
 /// A value for each spender, for as long as somebody holds it.
-#[doc(hidden)]
 pub struct Shares<T>(Mutex<SharesState<T>>);
 
 struct SharesState<T> {
@@ -141,7 +123,6 @@ struct SharesState<T> {
 }
 
 /// The threads for long work that peers cause. No kind waits for another, nor does the node's own work.
-#[doc(hidden)]
 pub struct Threads {
     pub requests: Budget,
     /// The expensive requests that wait for room for their responses, or have found it and run.
@@ -174,7 +155,6 @@ struct SliceEnd {
 }
 
 /// Of a connection that has used up its slice. It counts for its peer until it is dropped.
-#[doc(hidden)]
 pub struct Pause {
     /// How often all other tasks of its thread run first.
     pub rounds: usize,

@@ -24,11 +24,8 @@ use ottla_protocol as protocol;
 
 pub mod acl;
 pub mod audit;
-#[doc(hidden)]
 pub mod budget;
-#[doc(hidden)]
 pub mod codec_memory;
-#[doc(hidden)]
 pub mod pattern;
 pub mod principal;
 pub mod sasl;

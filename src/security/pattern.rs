@@ -15,7 +15,6 @@ const ALL_CHARS: usize = char::MAX as usize + 1;
 const FOLDED_CHARS_MAX: usize = 4 * ALL_CHARS;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[doc(hidden)]
 pub enum PatternError {
     #[error("{0}")]
     Invalid(String),
@@ -24,14 +23,12 @@ pub enum PatternError {
 }
 
 /// An expression that matches anywhere in a text.
-#[doc(hidden)]
 pub fn compile(pattern: &str, program_bytes_max: usize) -> Result<Regex, PatternError> {
     check_cost(pattern)?;
     build(pattern, program_bytes_max)
 }
 
 /// An expression that must match the whole text.
-#[doc(hidden)]
 pub fn compile_whole(pattern: &str, program_bytes_max: usize) -> Result<Regex, PatternError> {
     check_cost(pattern)?;
     build(&format!(r"\A(?:{pattern})\z"), program_bytes_max)

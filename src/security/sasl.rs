@@ -8,11 +8,9 @@ use self::scram::Hash;
 
 pub mod bearer;
 pub mod credentials;
-#[doc(hidden)]
 pub mod delegation;
 pub mod jaas;
 pub mod jwt;
-#[doc(hidden)]
 pub mod kerberos;
 pub(crate) mod kerberos_rules;
 pub(crate) mod lookup;
@@ -21,7 +19,6 @@ pub mod scram;
 pub mod scram_argument;
 pub mod settings;
 
-#[doc(hidden)]
 pub const NO_KERBEROS: &str =
     "this binary was built without Kerberos; build it with --features gssapi";
 /// A user name is cut to so many characters in a log line.
@@ -50,7 +47,6 @@ impl Mechanism {
     }
 
     /// As `parse`, for the value of the option `key`.
-    #[doc(hidden)]
     pub fn named(key: &str, name: &str) -> Result<Mechanism, SettingError> {
         Mechanism::parse(name).ok_or_else(|| {
             let known = Mechanism::ALL.map(Mechanism::name).join(", ");
@@ -84,7 +80,6 @@ pub struct SettingError {
 }
 
 impl SettingError {
-    #[doc(hidden)]
     pub fn new(key: &str, problem: impl fmt::Display) -> SettingError {
         SettingError { key: key.to_owned(), problem: problem.to_string() }
     }
@@ -102,17 +97,14 @@ pub struct LoginError {
 }
 
 impl LoginError {
-    #[doc(hidden)]
     pub fn new(reason: impl Into<Cow<'static, str>>) -> LoginError {
         LoginError { user: None, reason: reason.into(), message: None }
     }
 
-    #[doc(hidden)]
     pub fn of_user(self, user: &str) -> LoginError {
         LoginError { user: Some(user.chars().take(LOGGED_NAME_CHARS_MAX).collect()), ..self }
     }
 
-    #[doc(hidden)]
     pub fn with_message(self, message: &'static str) -> LoginError {
         LoginError { message: Some(message), ..self }
     }
@@ -125,7 +117,6 @@ impl LoginError {
     }
 
     /// What the peer is told. It is the same for an unknown user and a wrong password.
-    #[doc(hidden)]
     pub fn message(&self, mechanism: Mechanism) -> String {
         let general = || {
             format!(

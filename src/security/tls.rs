@@ -51,12 +51,10 @@ pub struct TlsError {
 }
 
 impl TlsError {
-    #[doc(hidden)]
     pub fn new(key: &str, problem: impl Into<String>) -> TlsError {
         TlsError { what: key.to_owned(), problem: problem.into() }
     }
 
-    #[doc(hidden)]
     pub fn and(self, other: TlsError) -> TlsError {
         TlsError { what: self.what, problem: format!("{}; {other}", self.problem) }
     }
@@ -73,7 +71,6 @@ pub struct Credentials {
     trust: Arc<Trust>,
 }
 
-#[doc(hidden)]
 pub struct Reopened {
     pub credentials: Credentials,
     /// Of the stores that stay as they were.
@@ -91,7 +88,6 @@ pub struct Summary {
 
 /// Of a certificate, in seconds since 1970.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub struct Validity {
     pub not_before: i64,
     pub not_after: i64,
@@ -109,7 +105,6 @@ impl Credentials {
     }
 
     /// Each store that is broken keeps its last content, so that it holds back no change of the others.
-    #[doc(hidden)]
     pub fn reopen(&self, settings: TlsSettings, read: ReadFile<'_>) -> Reopened {
         let own = read_identity(&settings, read);
         let trusted = read_trusted(&settings, read);
@@ -140,7 +135,6 @@ impl Credentials {
     }
 
     /// Whether the extensions of the own certificate forbid a client to show it.
-    #[doc(hidden)]
     pub fn is_only_for_servers(&self) -> bool {
         let leaf = self.own.as_ref().and_then(|own| Certificate::parse(own.cert.first()?));
         leaf.is_some_and(|leaf| {
@@ -148,18 +142,15 @@ impl Credentials {
         })
     }
 
-    #[doc(hidden)]
     pub fn with_keystore_of(self, other: &Credentials) -> Credentials {
         Credentials { own: other.own.clone(), ..self }
     }
 
-    #[doc(hidden)]
     pub fn has_keystore_of(&self, other: &Credentials) -> bool {
         self.own.as_ref().map(|own| &own.cert) == other.own.as_ref().map(|own| &own.cert)
     }
 
     /// Whether a client that connects to `host` would find that name in the own certificate.
-    #[doc(hidden)]
     pub fn names_host(&self, host: &str) -> bool {
         let leaf = self.own.as_ref().and_then(|own| Certificate::parse(own.cert.first()?));
         let Ok(name) = ServerName::try_from(host) else { return false };
@@ -207,7 +198,6 @@ impl Credentials {
     ///
     /// The chain ends with the first trusted authority. Java ignores the dates of that one, but
     /// OpenSSL does not.
-    #[doc(hidden)]
     pub fn validity(&self) -> Option<Validity> {
         let mut chain = Vec::new();
         for certificate in self.own.as_ref()?.cert.iter().filter_map(|der| Certificate::parse(der))
@@ -247,7 +237,6 @@ impl Credentials {
     }
 
     /// Judges a client's chain as a handshake would. Another handshake must have proved that it has the key.
-    #[doc(hidden)]
     pub fn trusts_client(&self, leaf: &[u8], intermediates: Vec<Vec<u8>>, now_ms: i64) -> bool {
         let Some(leaf) = Certificate::parse(leaf) else { return false };
         let others = Vec::from_iter(intermediates.into_iter().map(CertificateDer::from));

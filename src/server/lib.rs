@@ -73,7 +73,6 @@ pub use embed::{
     error::Error,
     node::{Node, NodeBuilder},
 };
-#[doc(hidden)]
 pub use embed::{run_node, run_supervised_node};
 
 /// What the log targets of this crate begin with.

@@ -29,7 +29,6 @@ use crate::types::partition_map::PartitionMap;
 mod batch_sync;
 pub mod condition;
 pub(crate) mod delays;
-#[doc(hidden)]
 pub mod disk_errors;
 pub mod error;
 pub mod file_kinds;
@@ -43,7 +42,6 @@ pub mod metadata_offset;
 pub mod name;
 pub mod offset_checkpoint;
 pub mod open;
-#[doc(hidden)]
 pub mod preview;
 pub mod removal_delay;
 pub mod reserve;

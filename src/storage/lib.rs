@@ -3,24 +3,6 @@
 //! The crate knows neither the network nor the controller. The crate `broker` brings it requests
 //! and metadata images, and passes on what it reports.
 //!
-//! A program may open the log of a node that has stopped cleanly. `tests/compat/log.rs` also reads
-//! its records.
-//!
-//! ```
-//! use std::path::Path;
-//!
-//! use ottla_base::env::Env;
-//! use ottla_base::types::{Offset, TopicId};
-//! use ottla_storage::log::Log;
-//! use ottla_storage::log::recovery::{CheckpointState, OpenError};
-//!
-//! async fn end_of(env: impl Env, dir: &Path, topic: TopicId) -> Result<Offset, OpenError> {
-//!     let known = CheckpointState::default();
-//!     let (log, _report) = Log::open(env, dir, topic, Default::default(), known, 0).await?;
-//!     Ok(log.end())
-//! }
-//! ```
-//!
 //! # Invariants
 //!
 //! Each one names what holds it. Names in CamelCase are checkers of the simulator, and "the sweep"

@@ -61,10 +61,8 @@ pub mod index;
 pub mod index_check;
 mod largest_timestamp;
 mod offsets;
-#[doc(hidden)]
 pub mod old_format;
 pub mod packed;
-#[doc(hidden)]
 pub mod parallel;
 pub mod partition_metadata;
 pub mod patch;
@@ -78,7 +76,6 @@ pub mod retention;
 pub mod scan;
 pub mod segment;
 mod segments;
-#[doc(hidden)]
 pub mod small_appends;
 pub mod timestamp_lookup;
 pub mod truncate;
@@ -90,7 +87,6 @@ pub mod unwritten_indexes;
 mod upload;
 pub mod verify;
 pub mod write_error;
-#[doc(hidden)]
 pub mod writeback;
 
 #[cfg(test)]
@@ -382,13 +378,11 @@ impl<E: Env> Log<E> {
 impl<E: Env> Log<E> {
     /// Whether the log keeps a copy of small appends for `begin_small_flush`. A log that is seldom
     /// flushed would only hold memory with it.
-    #[doc(hidden)]
     pub fn use_journal(&mut self, is_used: bool) {
         self.pending_flush.use_journal(is_used);
     }
 
     /// Begins a flush through the journal, if that is enough. It ends with `on_flushed`, too.
-    #[doc(hidden)]
     pub fn begin_small_flush(&mut self) -> Unflushed<FileOf<E>> {
         let end = self.end();
         if !self.is_dirty() && self.durable_end() == end {

@@ -384,7 +384,6 @@ impl Partition {
     }
 
     /// Whether `wait_until_acked_to` would return at once.
-    #[doc(hidden)]
     pub fn is_acked_to(&self, end: Offset) -> bool {
         self.lock().is_acked_to(end)
     }

@@ -100,19 +100,16 @@ pub trait Disk: Clone + Send + Sync + 'static {
 
     /// Fails, with advice, if the kernel, a sandbox or the file system refuses a call that logs in
     /// `dir` need. It changes no file, and `dir` need not exist.
-    #[doc(hidden)]
     fn check_calls(&self, _dir: &Path) -> io::Result<()> {
         Ok(())
     }
 
     /// The name of the file system of `dir`, if that is a network file system.
-    #[doc(hidden)]
     fn remote_file_system(&self, _dir: &Path) -> Option<&'static str> {
         None
     }
 
     /// Whether users of the machine other than its owner and its group can look into `dir`.
-    #[doc(hidden)]
     fn is_open_to_others(&self, _dir: &Path) -> io::Result<bool> {
         Ok(false)
     }
@@ -167,7 +164,6 @@ pub trait File: Clone + Send + Sync + 'static {
 
     /// As `read_at`, by the plainest call that the system has. Recovery confirms with it what faster
     /// reads have shown, before it removes records.
-    #[doc(hidden)]
     fn read_plainly(
         &self,
         at: u64,
@@ -190,40 +186,34 @@ pub trait File: Clone + Send + Sync + 'static {
 
     /// As `sync`, for a few bytes that clients wait for. While such syncs come, cold reads,
     /// removals and `write_out` in the same log directory keep the device's queue short.
-    #[doc(hidden)]
     fn sync_ahead_of_bulk(&self) -> impl Future<Output = io::Result<()>> + Send {
         self.sync()
     }
 
     /// Whether a `sync` would write so much at once that it delays a `sync_ahead_of_bulk`.
-    #[doc(hidden)]
     fn needs_write_out(&self) -> bool {
         false
     }
 
     /// Sends such bytes to the device in pieces, so that the next `sync` has little to write. It
     /// makes nothing durable, and that `sync` still learns of each failure.
-    #[doc(hidden)]
     fn write_out(&self) -> impl Future<Output = ()> + Send {
         async {}
     }
 
     /// As `write_out`, however few the bytes are. Files that are all written back before the first
     /// of them is synced share one commit of the file system.
-    #[doc(hidden)]
     fn write_back(&self) -> impl Future<Output = ()> + Send {
         async {}
     }
 
     /// As `sync`, for the bytes below `end`. Later appends would need a commit of their own.
-    #[doc(hidden)]
     fn sync_prefix(&self, _end: u64) -> impl Future<Output = io::Result<()>> + Send {
         self.sync()
     }
 }
 
 /// Takes a lock under which others write to `disk`.
-#[doc(hidden)]
 pub fn lock_of_writers<'a, T>(disk: &impl Disk, lock: &'a Mutex<T>) -> MutexGuard<'a, T> {
     super::nonblocking::assert_may_block();
     let locked = lock.try_lock().ok().or_else(|| disk.may_block(|| lock.lock().ok()));
@@ -267,7 +257,6 @@ pub struct Space {
 
 /// For each kind of call, the age of the oldest one whose thread is neither running nor waiting for a core.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SleepingCalls {
     /// Those that are not `async`.
     pub blocking: Option<Duration>,
@@ -276,7 +265,6 @@ pub struct SleepingCalls {
 }
 
 impl SleepingCalls {
-    #[doc(hidden)]
     pub fn new(
         blocking: Option<Duration>,
         sync: Option<Duration>,

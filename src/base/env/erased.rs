@@ -30,9 +30,7 @@ pub mod net;
 /// A future whose code is generated where it is boxed, and not where it is awaited.
 pub type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-#[doc(hidden)]
 pub type AnyValue = Box<dyn Any + Send>;
-#[doc(hidden)]
 pub type AnyWork = Box<dyn FnOnce() -> AnyValue + Send>;
 
 /// Keeps the methods of a trait apart from those of its twin.
@@ -208,7 +206,6 @@ impl Env for DynEnv {
     }
 }
 
-#[doc(hidden)]
 pub async fn downcast_result<R: 'static>(work: impl Future<Output = AnyValue>) -> R {
     *work.await.downcast().expect("the work returns this type")
 }

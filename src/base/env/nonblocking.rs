@@ -20,30 +20,25 @@ struct Section(PhantomData<*const ()>);
 
 /// A mutex that all log directories share.
 #[derive(Default)]
-#[doc(hidden)]
 pub struct NodeMutex<T>(Mutex<T>);
 
-#[doc(hidden)]
 pub struct NodeGuard<'a, T> {
     guard: MutexGuard<'a, T>,
     _section: Section,
 }
 
 /// To be called before each disk call, and before each lock that is held across one.
-#[doc(hidden)]
 pub fn assert_may_block() {
     debug_assert_eq!(OPEN_SECTIONS.get(), 0, "control code and locks of the node wait for no disk");
 }
 
 /// Runs a task that must go on while a disk hangs.
-#[doc(hidden)]
 pub async fn never_blocking<T>(task: impl Future<Output = T>) -> T {
     let mut task = Box::pin(task);
     poll_fn(|context| without_blocking(|| task.as_mut().poll(context))).await
 }
 
 /// Runs a function that must return while a disk hangs.
-#[doc(hidden)]
 pub fn without_blocking<T>(function: impl FnOnce() -> T) -> T {
     let _section = Section::open();
     function()

@@ -5,7 +5,6 @@ use std::sync::{Mutex, MutexGuard};
 const SHARDS: usize = 32;
 
 #[derive(Default)]
-#[doc(hidden)]
 pub struct Shards<T>([Shard<T>; SHARDS]);
 
 /// Each has a cache line of its own.

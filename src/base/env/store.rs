@@ -15,7 +15,6 @@ use std::pin::Pin;
 use bytes::Bytes;
 use zeroize::Zeroizing;
 
-#[doc(hidden)]
 pub mod conformance;
 
 pub type StoreCall<'a, T> = Pin<Box<dyn Future<Output = Result<T, StoreError>> + Send + 'a>>;

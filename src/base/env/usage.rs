@@ -4,7 +4,6 @@ use std::time::Duration;
 
 /// What the system does not tell is `None`.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct Usage {
     pub cpu: Duration,
     /// The mean time for which each thread that serves connections has worked.

@@ -25,7 +25,6 @@ macro_rules! bounds {
         /// The broker is correct with any value from `least` on.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
         #[serde(rename_all = "snake_case")]
-        #[non_exhaustive]
         pub enum Bound {
             $($(#[$step_doc])* $step,)*
             $($(#[$count_doc])* $count,)*
@@ -294,7 +293,6 @@ bounds! {
 
 /// Work that does not hold its log's lock, and so may find that the log or its leader has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Work {
     Flush,
     Checkpoint,
@@ -325,7 +323,6 @@ impl Work {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Branch {
     /// The rest of the work did not fit.
     Reached(Bound),

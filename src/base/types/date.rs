@@ -36,7 +36,6 @@ pub fn format(timestamp_ms: i64) -> Option<String> {
 }
 
 /// Reads a duration as CEL and Go write it, such as `90s` or `1h30m`. Days are `d`.
-#[doc(hidden)]
 pub fn duration_ms(text: &str) -> Option<i64> {
     let (mut rest, mut sum) = (text, None);
     while !rest.is_empty() {
@@ -57,7 +56,6 @@ pub fn duration_ms(text: &str) -> Option<i64> {
 }
 
 /// The minutes by which a zone is ahead of UTC. ISO 8601 writes `Z`, `+01:30`, `+0130` or `+01`.
-#[doc(hidden)]
 pub fn zone_minutes(zone: &str) -> Option<i64> {
     if zone.eq_ignore_ascii_case("z") {
         return Some(0);

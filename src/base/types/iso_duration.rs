@@ -2,7 +2,6 @@
 
 /// Which numbers may have a fraction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Fractions {
     /// As in Java. Kafka must be able to read the options that are stored.
     OfSeconds,

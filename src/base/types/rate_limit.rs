@@ -13,7 +13,6 @@ const NANOS_PER_SECOND: i128 = 1_000_000_000;
 
 /// A token bucket.
 #[derive(Clone, Copy, Debug, Default)]
-#[doc(hidden)]
 pub struct RateLimit {
     /// Per second. `None` means no limit.
     rate: Option<i64>,
@@ -27,7 +26,6 @@ pub struct RateLimit {
 
 impl RateLimit {
     /// As `update_with_window`, for a bucket that holds the amount of one second.
-    #[doc(hidden)]
     pub fn update(&mut self, rate: Option<i64>, now: Instant) -> &mut RateLimit {
         self.update_with_window(rate, Duration::from_secs(1), now)
     }
@@ -48,7 +46,6 @@ impl RateLimit {
     }
 
     /// Moves the time forward at the same rate.
-    #[doc(hidden)]
     pub fn advance(&mut self, now: Instant) -> &mut RateLimit {
         let per_second = i128::from(self.rate.unwrap_or(0));
         let earned = per_second * now.since(self.at).as_nanos() as i128 / NANOS_PER_SECOND;
@@ -62,13 +59,11 @@ impl RateLimit {
     }
 
     /// Whether nothing may pass now.
-    #[doc(hidden)]
     pub fn is_exceeded(&self) -> bool {
         self.rate.is_some() && self.balance < 0
     }
 
     /// How long the limit stays exceeded, rounded up to milliseconds.
-    #[doc(hidden)]
     pub fn pause(&self) -> Duration {
         self.time_to_earn(-self.balance)
     }
@@ -86,19 +81,16 @@ impl RateLimit {
     }
 
     /// What may pass before the limit is exceeded.
-    #[doc(hidden)]
     pub fn available(&self) -> u64 {
         u64::try_from(self.balance.max(0)).unwrap_or(u64::MAX)
     }
 
     /// Counts traffic that waits while the limit is exceeded.
-    #[doc(hidden)]
     pub fn record(&mut self, amount: u64) {
         self.balance -= i128::from(amount);
     }
 
     /// Counts traffic that passes whatever the limit is.
-    #[doc(hidden)]
     pub fn record_exempt(&mut self, amount: u64) {
         let floor = -i128::from(self.rate.unwrap_or(0)) * i128::from(WINDOW.as_secs());
         self.balance = (self.balance - i128::from(amount)).max(floor.min(self.balance));

@@ -19,7 +19,6 @@ const LEN_MAX: usize = 16 << 10;
 
 /// Each bucket has a `T` beside it.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct RateLimits<T = ()> {
     window: Duration,
     /// By a hash of the key, which may be 32 KiB long.
@@ -29,13 +28,11 @@ pub struct RateLimits<T = ()> {
 
 impl<T> RateLimits<T> {
     /// A bucket holds the amount of `window`.
-    #[doc(hidden)]
     pub fn new(window: Duration) -> RateLimits<T> {
         RateLimits { window, buckets: BTreeMap::new(), sweep_len: SWEEP_LEN_MIN }
     }
 
     /// The bucket of `key` at this time. `rate` is per second.
-    #[doc(hidden)]
     pub fn get(
         &mut self,
         key: &impl Hash,
@@ -53,7 +50,6 @@ impl<T> RateLimits<T> {
         (limit.update_with_window(Some(rate), self.window, now), beside)
     }
 
-    #[doc(hidden)]
     pub fn values(&self) -> impl Iterator<Item = &T> {
         self.buckets.values().map(|(_, beside)| beside)
     }

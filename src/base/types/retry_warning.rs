@@ -10,7 +10,6 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The failures of one operation since its last success.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct RetryWarning {
     failing_since: Option<Instant>,
     warned_at: Option<Instant>,
@@ -18,7 +17,6 @@ pub struct RetryWarning {
 
 impl RetryWarning {
     /// If a warning is due, returns for how long the operation has failed.
-    #[doc(hidden)]
     pub fn on_failure(&mut self, now: Instant) -> Option<Duration> {
         let failing_for = now.since(*self.failing_since.get_or_insert(now));
         let is_due = match self.warned_at {
@@ -32,7 +30,6 @@ impl RetryWarning {
     }
 
     /// As `on_failure`, for an attempt that may have timed out: it has failed since it began.
-    #[doc(hidden)]
     pub fn on_failed_attempt(&mut self, begun: Instant, now: Instant) -> Option<Duration> {
         self.failing_since.get_or_insert(begun);
         self.on_failure(now)
@@ -40,7 +37,6 @@ impl RetryWarning {
 
     /// The operation succeeded, or is no longer needed. Returns whether there was a warning, so that the
     /// caller can log the end of the trouble.
-    #[doc(hidden)]
     pub fn on_success(&mut self) -> bool {
         std::mem::take(self).warned_at.is_some()
     }

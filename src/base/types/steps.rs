@@ -24,7 +24,6 @@ pub fn measure(work: impl FnOnce()) -> u64 {
 }
 
 /// The steps of this thread so far, for work that is spread over several tasks.
-#[doc(hidden)]
 pub fn total() -> u64 {
     require_counting();
     STEPS.get()

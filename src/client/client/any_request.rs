@@ -14,7 +14,6 @@ use crate::protocol::wire::reader::Reader;
 use crate::protocol::wire::writer::Writer;
 use crate::protocol::wire::{DecodeError, EncodeError, Request, Text};
 
-#[doc(hidden)]
 pub trait AnyRequest: Sync {
     fn api(&self) -> ApiKey;
 
@@ -39,7 +38,6 @@ pub trait AnyRequest: Sync {
     fn read_response(&self, reader: &mut Reader, version: i16) -> Result<AnyResponse, DecodeError>;
 }
 
-#[doc(hidden)]
 pub struct AnyResponse {
     pub header: ResponseHeader,
     body: Box<dyn Any + Send>,

@@ -51,7 +51,6 @@ const NOTICE_CORRELATION_ID: i32 = -1;
 
 /// Yields the data of Envelopes that the peer does not respond to. They are sent while a request
 /// waits for its response.
-#[doc(hidden)]
 pub type Notices<'a> = &'a mut (dyn FnMut(&mut Context<'_>) -> Poll<Bytes> + Send);
 
 pub struct Connection<E: Env> {
@@ -329,7 +328,6 @@ impl<E: Env> Connection<E> {
     }
 
     /// Whether the peer has ended the connection since the last response. No response may be outstanding.
-    #[doc(hidden)]
     pub fn is_closed(&mut self) -> bool {
         self.poll_closed(&mut Context::from_waker(Waker::noop())).is_ready()
     }
@@ -363,13 +361,11 @@ impl<E: Env> Connection<E> {
     }
 
     /// For an API that the peer serves without advertising it.
-    #[doc(hidden)]
     pub fn assume_served(&mut self, api: ApiKey, version: i16) {
         self.versions.insert(api, (version, version));
     }
 
     /// The address that the name has led to.
-    #[doc(hidden)]
     pub fn peer(&self) -> SocketAddr {
         self.peer
     }

@@ -195,13 +195,11 @@ impl<E: Env> Consumer<E> {
     }
 
     /// Whether `poll` is retrying an error, so that no records need not mean that there are none.
-    #[doc(hidden)]
     pub fn is_failing(&self) -> bool {
         self.failing_since.is_some() && !self.positions.is_empty()
     }
 
     /// The offsets that were passed over since the last call, because they had been deleted.
-    #[doc(hidden)]
     pub fn take_missed(&mut self) -> BTreeMap<(TopicId, u32), Range<Offset>> {
         std::mem::take(&mut self.missed)
     }

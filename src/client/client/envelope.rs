@@ -23,7 +23,6 @@ use crate::security::principal::Principal;
 /// Of the principal, as Kafka's default principal builder writes it. It precedes the fields.
 const PRINCIPAL_VERSION: i16 = 0;
 /// The length before a frame. An envelope has none.
-#[doc(hidden)]
 pub const LENGTH_BYTES: usize = 4;
 
 /// Who sent a request.
@@ -49,13 +48,11 @@ impl Caller {
     }
 
     /// This node, when it asks on its own behalf.
-    #[doc(hidden)]
     pub fn this_node() -> Caller {
         Caller::anonymous(Ipv4Addr::LOCALHOST.into(), None)
     }
 
     /// The caller that an envelope names, or the error code for the envelope.
-    #[doc(hidden)]
     pub fn of_envelope(
         envelope: &EnvelopeRequest,
         client_id: Option<Text>,
@@ -82,12 +79,10 @@ impl Caller {
     }
 
     /// A request of this caller, without its length.
-    #[doc(hidden)]
     pub fn encode(&self, request: &dyn AnyRequest, version: i16) -> Result<Bytes, CallError> {
         Ok(request.to_frame(version, 0, self.client_id.clone())?.slice(LENGTH_BYTES..))
     }
 
-    #[doc(hidden)]
     pub fn envelope_of(&self, request_data: Bytes) -> Result<EnvelopeRequest, CallError> {
         let mut writer = Writer::new();
         self.principal.encode(&mut writer, PRINCIPAL_VERSION)?;
@@ -121,7 +116,6 @@ fn decode_principal(bytes: &Bytes) -> Option<DefaultPrincipalData> {
 
 /// Returns the response inside the envelope. An error of the envelope itself, such as NOT_CONTROLLER, is a
 /// `CallError::ErrorResponse`.
-#[doc(hidden)]
 pub async fn forward<E: Env>(
     (env, pool): (&E, &ConnectionPool<E>),
     to: &Peer,

@@ -25,7 +25,6 @@ use crate::security::secret::Secret;
 
 /// Credentials, with what is kept from one login for the next.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Login {
     /// An error is reported at each attempt to connect.
     credentials: Result<Credentials, SettingError>,

@@ -38,7 +38,6 @@ pub type Address = (String, u16);
 
 /// A node, and where it is expected.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[doc(hidden)]
 pub struct Peer {
     /// Negative if any node will do, as for a bootstrap server.
     pub id: NodeId,
@@ -69,7 +68,6 @@ struct Shared<E: Env> {
 
 /// Of all calls of a pool. Bytes count when their call has a response.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct PoolTraffic {
     pub requests: Counter,
     pub responses: Counter,
@@ -118,7 +116,6 @@ impl<E: Env> ConnectionPool<E> {
     }
 
     /// The pool of a node of this cluster.
-    #[doc(hidden)]
     pub fn of_node(env: &E, options: ClientOptions, cluster_id: &str) -> ConnectionPool<E> {
         ConnectionPool::with_cluster(
             env,
@@ -143,19 +140,16 @@ impl<E: Env> ConnectionPool<E> {
         ConnectionPool { shared: Arc::new(shared) }
     }
 
-    #[doc(hidden)]
     pub fn traffic(&self) -> &PoolTraffic {
         &self.shared.traffic
     }
 
-    #[doc(hidden)]
     pub fn is_plaintext(&self) -> bool {
         self.shared.security.is_plaintext()
     }
 
     /// To be called when the quorum has accepted this node. Until then its own cluster id may be the wrong
     /// one, so a peer that denies the expected identity is called all the same: its response tells why.
-    #[doc(hidden)]
     pub fn confirm_cluster(&self) {
         self.shared.is_cluster_confirmed.store(true, Ordering::Relaxed);
     }
@@ -174,7 +168,6 @@ impl<E: Env> ConnectionPool<E> {
     }
 
     /// As `call`, but fails if another node answers at the address.
-    #[doc(hidden)]
     pub async fn call_node<R: Request>(
         &self,
         to: &Peer,
@@ -186,7 +179,6 @@ impl<E: Env> ConnectionPool<E> {
     }
 
     /// As `call_node`. Each lane of a purpose has a connection of its own.
-    #[doc(hidden)]
     pub async fn call_in_lane<R: Request>(
         &self,
         to: &Peer,
@@ -200,7 +192,6 @@ impl<E: Env> ConnectionPool<E> {
     }
 
     /// As `call_in_lane`, and sends `notices` on the same connection until the response begins.
-    #[doc(hidden)]
     pub async fn call_with_notices<R: Request>(
         &self,
         to: &Peer,
@@ -214,7 +205,6 @@ impl<E: Env> ConnectionPool<E> {
         Ok(response.into_body::<R>())
     }
 
-    #[doc(hidden)]
     pub fn call_any<'a>(
         &'a self,
         to: &'a Peer,
@@ -296,7 +286,6 @@ impl<E: Env> ConnectionPool<E> {
     }
 
     /// A connection to this node that is not kept here.
-    #[doc(hidden)]
     pub async fn connect(&self, to: &Peer) -> Result<Connection<E>, CallError> {
         let Shared { env, options, security, cluster_id, .. } = &*self.shared;
         let cluster_id = cluster_id.clone().filter(|_| to.id.0 >= 0);
@@ -306,7 +295,6 @@ impl<E: Env> ConnectionPool<E> {
     }
 
     /// Whether a process at this address proves to be this node of this cluster.
-    #[doc(hidden)]
     pub async fn is_running(&self, node: &Peer) -> bool {
         let Ok(mut connection) = self.connect(node).await else { return false };
         connection.verify(self.shared.options.request_timeout()).await.unwrap_or(false)
@@ -314,7 +302,6 @@ impl<E: Env> ConnectionPool<E> {
 
     /// Returns when the peer closes the idle connection of this purpose. Another call on it meanwhile may
     /// make this miss the end.
-    #[doc(hidden)]
     pub async fn closed(&self, to: &Peer, purpose: &'static str) {
         let slot = self.slot(to, purpose, 0);
         poll_fn(|cx| {
@@ -326,7 +313,6 @@ impl<E: Env> ConnectionPool<E> {
     }
 
     /// To be called when no call in this lane is expected for long.
-    #[doc(hidden)]
     pub fn free_buffer(&self, node: NodeId, purpose: &'static str, lane: u32) {
         for ((peer, used_for, in_lane), slot) in self.slots_of(node).iter() {
             if (peer.id, *used_for, *in_lane) == (node, purpose, lane)
@@ -346,7 +332,6 @@ impl<E: Env> ConnectionPool<E> {
     }
 
     /// As `abort_calls`, but calls to another node that has this address by now go on.
-    #[doc(hidden)]
     pub fn abort_calls_to_node(&self, to: &Peer) {
         self.abort_where(|peer| peer == to);
     }

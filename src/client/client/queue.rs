@@ -24,7 +24,6 @@ use crate::protocol::wire::{Records, Text};
 use crate::types::Offset;
 
 mod history;
-#[doc(hidden)]
 pub mod journal;
 pub mod letters;
 pub mod redrive;

@@ -51,7 +51,6 @@ impl ClientSecurity {
     }
 
     /// As `open`. Unless the properties name a truststore, the file `authorities` is trusted, too.
-    #[doc(hidden)]
     pub async fn open_trusting<E: Env>(
         env: &E,
         properties: &BTreeMap<String, String>,
@@ -78,13 +77,11 @@ impl ClientSecurity {
         self
     }
 
-    #[doc(hidden)]
     pub fn with_login(mut self, login: Login) -> ClientSecurity {
         self.login = Some(Arc::new(login));
         self
     }
 
-    #[doc(hidden)]
     pub fn is_plaintext(&self) -> bool {
         self.tls.is_none() && self.login.is_none()
     }
@@ -111,7 +108,6 @@ fn protocol(properties: &BTreeMap<String, String>) -> Result<SecurityProtocol, S
 }
 
 /// Reads the files that `settings` names.
-#[doc(hidden)]
 pub async fn open_stores<E: Env>(
     env: &E,
     settings: TlsSettings,
@@ -121,7 +117,6 @@ pub async fn open_stores<E: Env>(
 }
 
 /// As `open_stores`. A store that is broken stays as it is in `old`.
-#[doc(hidden)]
 pub async fn reopen_stores<E: Env>(
     env: &E,
     settings: TlsSettings,
@@ -156,20 +151,17 @@ impl StoreFiles {
 }
 
 /// A number that changes with the content of a file. Its times do not always, when a link is turned to another one.
-#[doc(hidden)]
 pub async fn checksum_of<E: Env>(env: &E, path: &str) -> Option<u32> {
     let bytes = env.disk().read_foreign(Path::new(path), FILE_BYTES_MAX).await;
     bytes.ok().map(|bytes| crc32c::crc32c(Secret::new(bytes).expose()))
 }
 
 /// The path in the value of `java.security.auth.login.config`. A second `=` tells Java to read no other file.
-#[doc(hidden)]
 pub fn jaas_path(value: &str) -> &str {
     value.trim().trim_start_matches('=').trim_start_matches("file:")
 }
 
 /// Without a path the file is empty.
-#[doc(hidden)]
 pub async fn read_jaas_file<E: Env>(env: &E, path: Option<&str>) -> Result<JaasFile, SettingError> {
     let path = path.map(jaas_path);
     let Some(path) = path.filter(|path| !path.is_empty()) else { return Ok(JaasFile::default()) };

@@ -13,7 +13,6 @@ use crate::protocol::api::ApiKey;
 use crate::protocol::messages::metadata_request::MetadataRequest;
 use crate::types::NodeId;
 
-#[doc(hidden)]
 pub struct SharedClient<E: Env> {
     clock: E::Clock,
     /// Has the addresses of the brokers, and the connections that no call uses.

@@ -11,7 +11,6 @@ use crate::protocol::api::ApiKey;
 use crate::protocol::messages::envelope_request::EnvelopeRequest;
 
 /// All that the Envelope of `ottla backup now` has. No request of Kafka begins so.
-#[doc(hidden)]
 pub const BACKUP_NOW: &[u8] = b"\xff\xffbackup1";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -33,7 +33,6 @@ enum Answer {
 }
 
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub enum Resource {
     File(String),
     Http { uri: Uri, tls: Option<TlsClient> },

@@ -10,7 +10,6 @@ use super::sasl::METRICS_READERS;
 pub const STANDARD_AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
 
 /// With an empty value or `none`, the operator says that the node is meant to have no authorizer.
-#[doc(hidden)]
 pub const AUTHORIZER_CLASS: &str = "authorizer.class.name";
 
 /// `authorizer.class.name`: Kafka's StandardAuthorizer, or none.
@@ -72,7 +71,6 @@ impl BrokerConfig {
 }
 
 /// The principals that may read the metrics without any other right.
-#[doc(hidden)]
 pub fn metrics_readers(layers: &Layers) -> SuperUsers {
     SuperUsers::parse(layers.startup(METRICS_READERS).map_or("", |setting| &setting.value))
 }

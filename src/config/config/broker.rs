@@ -748,7 +748,6 @@ impl BrokerConfig {
     }
 
     /// The size of each pool of memory for the work of peers.
-    #[doc(hidden)]
     pub fn queued_bytes_max(&self) -> usize {
         /// Used when `queued.max.request.bytes` sets no bound.
         const QUEUED_BYTES_MAX: usize = 1 << 30;

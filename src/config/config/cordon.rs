@@ -2,11 +2,9 @@
 
 use super::option::split_list;
 
-#[doc(hidden)]
 pub const CORDONED_LOG_DIRS: &str = "cordoned.log.dirs";
 
 /// Checks a value against the data directories of its broker. The errors are Kafka's.
-#[doc(hidden)]
 pub fn check(value: &str, directories: &[String]) -> Result<(), String> {
     let entries = split_list(value);
     let is_unknown = |entry: &&str| !directories.iter().any(|directory| directory == entry);

@@ -189,7 +189,6 @@ pub fn page() -> String {
 
 /// What the page says of one key.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
-#[non_exhaustive]
 pub struct Explanation {
     pub name: String,
     /// `broker`, `topic` or `group`; `none` if Ottla does not honour the key.

@@ -102,7 +102,6 @@ impl StartupConfig {
     }
 
     /// Whether every peer of this listener must prove who it is.
-    #[doc(hidden)]
     pub fn authenticates(&self, listener: &str) -> bool {
         let protocol = self.listeners.protocol(listener);
         let client_auth = self.layers.of_listener(listener, "ssl.client.auth");
@@ -120,14 +119,12 @@ impl StartupConfig {
     }
 
     /// The listeners of the console and of the schema registry have the same stores.
-    #[doc(hidden)]
     pub fn has_https(&self) -> bool {
         self.http_listeners()
             .any(|listener| matches!(listener, HttpListener::On { is_tls: true, .. }))
     }
 
     /// The value of `http.client.listener`.
-    #[doc(hidden)]
     pub fn named_for_http(&self) -> Option<&str> {
         self.layers
             .startup(HTTP_CLIENT_LISTENER)
@@ -136,7 +133,6 @@ impl StartupConfig {
     }
 
     /// The listener that the HTTP listener stands for. That of the controllers counts only if it is named.
-    #[doc(hidden)]
     pub fn listener_behind_http(&self) -> Option<&str> {
         let listeners = &self.listeners;
         if let Some(named) = self.named_for_http() {
@@ -163,7 +159,6 @@ impl StartupConfig {
     }
 
     /// The listeners by which this node connects to controllers and to brokers.
-    #[doc(hidden)]
     pub fn outgoing_listeners(&self) -> [Option<String>; 2] {
         let controllers = self.config.controller_listener_names.first();
         let brokers = self.membership.is_broker.then(|| self.listeners.inter_broker().to_owned());

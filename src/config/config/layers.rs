@@ -87,7 +87,6 @@ impl Layers {
     }
 
     /// Replaces one setting of the start, or removes it.
-    #[doc(hidden)]
     pub fn set_startup(&mut self, name: &str, setting: Option<Setting>) {
         match setting {
             Some(setting) => drop(self.startup.insert(name.to_owned(), setting)),

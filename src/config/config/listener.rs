@@ -192,7 +192,6 @@ pub fn parse_address(text: &str) -> Option<(&str, u16)> {
 
 impl BrokerConfig {
     /// The listener of other brokers that this one connects to. Its name gives both the address and the security.
-    #[doc(hidden)]
     pub fn inter_broker_listener(&self) -> String {
         let name = self.inter_broker_listener_name.as_ref();
         name.unwrap_or(&self.security_inter_broker_protocol).to_ascii_uppercase()
@@ -275,7 +274,6 @@ impl Listeners {
     }
 
     /// Whether other controllers are told this machine's name only for want of a given address.
-    #[doc(hidden)]
     pub fn is_controller_guessed(&self) -> bool {
         self.is_controller_guessed
     }
@@ -290,7 +288,6 @@ impl Listeners {
 
     /// Where one of the listeners listens. A wildcard leaves the other address family to a listener that has it
     /// on the same port.
-    #[doc(hidden)]
     pub fn bind_address(&self, endpoint: &Endpoint) -> BindAddress {
         let all = self.clients.iter().chain(&self.controllers);
         let is_shared = endpoint.port != 0 && all.filter(|it| it.port == endpoint.port).count() > 1;

@@ -19,7 +19,6 @@ pub(super) fn options() -> impl Iterator<Item = &'static Opt> {
 }
 
 /// The option that `name` sets, for all listeners or for one.
-#[doc(hidden)]
 pub fn option(name: &str) -> Option<&'static Opt> {
     let bare = all_tables().find_map(|table| find(table, name));
     bare.or_else(|| split(name).map(|(_, option)| option))
@@ -31,7 +30,6 @@ pub(super) fn all_tables() -> impl Iterator<Item = &'static [Opt]> {
 }
 
 /// What stands between the prefix and the option, and the option.
-#[doc(hidden)]
 pub fn split(name: &str) -> Option<(&str, &'static Opt)> {
     let rest = name.strip_prefix(PREFIX)?;
     let found = options()
@@ -41,14 +39,12 @@ pub fn split(name: &str) -> Option<(&str, &'static Opt)> {
 }
 
 /// The new connections that a listener admits in a second, if it has a limit of its own.
-#[doc(hidden)]
 pub fn connection_creation_rate(layers: &Layers, listener: &str) -> Option<i32> {
     layers.prefixed(listener, CONNECTION_RATE)?.trim().parse().ok()
 }
 
 /// Whether two names differ only in letter case and separators. A variable spells `SASL_SSL` as `sasl.ssl` unless
 /// its underscore is doubled, and that must not leave a listener without its setting.
-#[doc(hidden)]
 pub fn is_same(one: &str, other: &str) -> bool {
     let plain = |byte: u8| match byte {
         b'_' | b'-' => b'.',

@@ -156,7 +156,6 @@ pub fn membership(config: &BrokerConfig, listeners: &Listeners) -> Result<Member
 }
 
 /// A setting that makes sense only with other nodes, as KEY=VALUE. Defaults say nothing.
-#[doc(hidden)]
 pub fn sign_of_other_nodes(config: &BrokerConfig, layers: &Layers) -> Option<String> {
     if config.controller_quorum_auto_join_enable {
         return Some("controller.quorum.auto.join.enable=true".to_owned());

@@ -45,13 +45,11 @@ pub fn own_factor_option(topic: &str) -> Option<&'static str> {
 
 impl Layers {
     /// The number of replicas that this node was started with as `option`. Defaults do not count.
-    #[doc(hidden)]
     pub fn chosen_replicas(&self, option: &str) -> Option<usize> {
         self.startup(option)?.value.trim().parse().ok()
     }
 
     /// How many controllers `controller.quorum.bootstrap.servers` names.
-    #[doc(hidden)]
     pub fn bootstrap_server_count(&self) -> usize {
         let servers = self.startup("controller.quorum.bootstrap.servers");
         servers.map_or(0, |setting| split_list(&setting.value).len())

@@ -4,10 +4,8 @@ use super::option::Kind::{self, Boolean, Class, Int, List, Long, Password, Strin
 use super::option::{Opt, at_least};
 
 /// The system property by which a JVM is told of its JAAS file.
-#[doc(hidden)]
 pub const JAAS_FILE: &str = "java.security.auth.login.config";
 
-#[doc(hidden)]
 pub const FIRST_USERS: &str = "initial.scram.users";
 pub(crate) const HTTP_CLIENT_LISTENER: &str = "http.client.listener";
 pub(crate) const METRICS_READERS: &str = "metrics.readers";

@@ -9,7 +9,6 @@ use super::replicas::{FULL_FACTOR, MIN_ISR};
 pub const TOPIC: &str = "_schemas";
 pub const LISTENER: &str = "schema.registry.listener";
 pub const OWNER: &str = "schema.registry.owner";
-#[doc(hidden)]
 pub const EXTERNAL_URL: &str = "schema.registry.external.url";
 pub const REPLICATION_FACTOR: &str = "schema.registry.replication.factor";
 
@@ -21,7 +20,6 @@ pub const PINNED: [(&str, &str); 3] = [
 ];
 
 /// What the registry sets when it creates or adopts its topic. An operator may change these.
-#[doc(hidden)]
 pub fn initial_options(replicas: usize) -> Vec<(&'static str, &'static str)> {
     let mut options = vec![
         ("max.message.bytes", "4194304"),
@@ -86,7 +84,6 @@ const fn of_topic(name: &'static str, kind: Kind, default: &'static str) -> Opt 
 
 /// What a topic demands. A part without a strategy is not checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct SchemaRules {
     pub key: Option<NameStrategy>,
     pub value: Option<NameStrategy>,
@@ -94,7 +91,6 @@ pub struct SchemaRules {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum NameStrategy {
     Topic,
     Record,
@@ -102,7 +98,6 @@ pub enum NameStrategy {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum ValidationMode {
     Id,
     Payload,
@@ -138,19 +133,16 @@ impl SchemaRules {
 }
 
 impl Layers {
-    #[doc(hidden)]
     pub fn schema_registry_listener(&self) -> HttpListener {
         let text = self.effective(&OF_BROKERS[0]).ok().flatten();
         text.and_then(|text| HttpListener::parse(&text)).unwrap_or(HttpListener::Off)
     }
 
-    #[doc(hidden)]
     pub fn schema_registry_replication_factor(&self) -> i16 {
         let text = self.effective(&OF_BROKERS[1]).ok().flatten();
         text.and_then(|text| text.parse().ok()).expect("the start has checked it")
     }
 
-    #[doc(hidden)]
     pub fn schema_registry_external_url(&self) -> Option<String> {
         self.effective(&OF_BROKERS[2]).ok().flatten()
     }

@@ -57,7 +57,6 @@ pub fn warning(config: &BrokerConfig, layers: &Layers) -> Option<String> {
 ///
 /// The voters of a metadata log outrank those of the options. So a former single node goes on alone,
 /// although its options now make it a broker of other controllers.
-#[doc(hidden)]
 pub fn warning_of_leader(config: &BrokerConfig) -> Option<String> {
     (!is_controller(config)).then(|| {
         "process.roles has no controller, but the metadata log on this node's disk makes it the \

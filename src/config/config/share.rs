@@ -11,7 +11,6 @@ use crate::types::iso_duration::{self, Fractions};
 
 /// Where a group begins in a partition that is new to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum OffsetReset {
     Earliest,
     Latest,
@@ -19,7 +18,6 @@ pub enum OffsetReset {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct DeliveryConfig {
     pub offset_reset: OffsetReset,
     pub read_committed: bool,

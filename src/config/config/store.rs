@@ -35,25 +35,20 @@ pub(super) const THIN_AFTER_MS: Opt = Opt::new("backup.thin.after.ms", Kind::Lon
 pub(super) const THIN_INTERVAL_MS: Opt = Opt::new("backup.thin.interval.ms", Kind::Long, "3600000")
     .range(at_least(1000))
     .doc("Of the restore points older than backup.thin.after.ms, the first one in each interval of this length is kept.");
-#[doc(hidden)]
 pub const EXCLUDED_TOPICS: Opt = Opt::new("backup.exclude.topics", Kind::String, "null")
     .verify(check_patterns)
     .dynamic(Dynamic::ClusterWide)
     .doc("The topics whose records the backup leaves out, with commas between them. A name may have one *. Set it for all brokers, at run time.");
-#[doc(hidden)]
 pub const COMPARE_RECORDS: Opt = Opt::new("object.store.compare.records", Kind::Boolean, "false")
     .dynamic(Dynamic::ClusterWide)
     .doc("Whether each new leader compares its records with those in the object store, and not only their leader epochs. The cluster sets this after `ottla backup repair --accept-older-cluster`.");
-#[doc(hidden)]
 pub const RESTORE_ID: Opt = Opt::new("restore.id", Kind::String, "null")
     .dynamic(Dynamic::ClusterWide)
     .doc("Identifies the restore that created this cluster; `ottla restore` sets it. A node that was restored from another point, or with other flags, does not start.");
-#[doc(hidden)]
 pub const RESTORE_PRODUCER_ID_MIN: Opt = Opt::new("restore.producer.id.min", Kind::Long, "0")
     .range(at_least(0))
     .dynamic(Dynamic::ClusterWide)
     .doc("The lowest producer id of a restored cluster; `ottla restore` sets it. Transactional producers with lower ids belong to the old cluster, and are fenced.");
-#[doc(hidden)]
 pub const RESTORE_SOURCES: Opt = Opt::new("restore.source.urls", Kind::String, "null")
     .dynamic(Dynamic::ClusterWide)
     .doc("The old object stores from which a restored cluster still copies records. `ottla restore` sets this, and the cluster removes it when all records are copied.");
@@ -81,7 +76,6 @@ pub(super) const SOURCE_SECRET: Opt = Opt::new(
 .doc("In place of object.store.secret.access.key, for the store that a cluster is restored from.");
 
 /// What a cluster notes about itself. It is no choice of a user.
-#[doc(hidden)]
 pub const CLUSTER_FACTS: [&str; 6] = [
     super::replicas::MIN_ISR_OF_FILES,
     STORE_ID,
@@ -92,57 +86,46 @@ pub const CLUSTER_FACTS: [&str; 6] = [
 ];
 
 impl Layers {
-    #[doc(hidden)]
     pub fn object_store_quarantine_ms(&self) -> u64 {
         self.store_number(&QUARANTINE_MS)
     }
 
-    #[doc(hidden)]
     pub fn object_store_check_bytes(&self) -> u64 {
         self.store_number(&CHECK_BYTES)
     }
 
-    #[doc(hidden)]
     pub fn object_store_merge_segments(&self) -> usize {
         self.store_number(&MERGE_SEGMENTS) as usize
     }
 
-    #[doc(hidden)]
     pub fn object_store_page_segments(&self) -> usize {
         self.store_number(&PAGE_SEGMENTS) as usize
     }
 
-    #[doc(hidden)]
     pub fn backup_thin_after_ms(&self) -> Option<i64> {
         self.store_value::<i64>(&THIN_AFTER_MS).filter(|ms| *ms >= 0)
     }
 
-    #[doc(hidden)]
     pub fn backup_thin_interval_ms(&self) -> i64 {
         self.store_number(&THIN_INTERVAL_MS) as i64
     }
 
-    #[doc(hidden)]
     pub fn restore_source_endpoint(&self) -> Option<StoreEndpoint> {
         self.store_value(&SOURCE_ENDPOINT)
     }
 
-    #[doc(hidden)]
     pub fn restore_source_region(&self) -> Option<String> {
         self.store_value(&SOURCE_REGION)
     }
 
-    #[doc(hidden)]
     pub fn restore_source_credentials(&self) -> Option<CredentialSource> {
         self.store_value(&SOURCE_CREDENTIALS)
     }
 
-    #[doc(hidden)]
     pub fn restore_source_access_key_id(&self) -> Option<String> {
         self.store_value(&SOURCE_KEY_ID)
     }
 
-    #[doc(hidden)]
     pub fn restore_source_secret_access_key(&self) -> Option<SecretKey> {
         self.store_value(&SOURCE_SECRET)
     }

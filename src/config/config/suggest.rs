@@ -72,7 +72,6 @@ fn common_letters(a: &str, b: &str) -> usize {
 
 /// The number of edits from `a` to `b`: a letter is inserted, removed or replaced, or two neighbours are
 /// swapped.
-#[doc(hidden)]
 pub fn distance(a: &str, b: &str) -> usize {
     let (a, b): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
     let mut before = vec![0; b.len() + 1];

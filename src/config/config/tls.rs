@@ -121,7 +121,6 @@ pub(crate) const TLS_OPTIONS: &[Opt] = &[
 ];
 
 /// Whether `key` sets one of these options, for all listeners or for one.
-#[doc(hidden)]
 pub fn is_tls_key(key: &str) -> bool {
     super::per_listener::option(key).is_some_and(|option| option.name.starts_with("ssl."))
 }

@@ -9,7 +9,6 @@ use std::io::{self, Read, Write};
 use flate2::bufread::GzDecoder;
 use flate2::write::GzEncoder;
 
-#[doc(hidden)]
 pub mod demand;
 pub mod lz4;
 pub mod snappy;

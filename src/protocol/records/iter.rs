@@ -67,7 +67,6 @@ impl Iterator for RecordIter {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct RecordTime {
     pub offset: Offset,
     pub timestamp_ms: i64,
@@ -75,7 +74,6 @@ pub struct RecordTime {
 
 impl Batch {
     /// The first record that is wanted. Unlike `records`, it holds only a chunk of the batch in memory.
-    #[doc(hidden)]
     pub fn find_time(
         &self,
         decompressed_bytes_max: usize,

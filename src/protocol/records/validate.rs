@@ -155,7 +155,6 @@ fn is_cheap(records: &Bytes, rules: &Rules) -> bool {
 }
 
 /// The most memory that the codecs of `validate` will need.
-#[doc(hidden)]
 pub fn codec_bytes(records: &Bytes, rules: &Rules) -> usize {
     // A batch that is refused for its form or its size reaches no codec.
     let Ok(Some(batch)) = Batch::split(&mut records.clone()) else { return 0 };

@@ -42,14 +42,12 @@ impl Reader {
 
     /// Lifts the limit on elements, which protects a server from requests. A response grows with
     /// its cluster, by seven elements for a partition, so only its memory is bounded.
-    #[doc(hidden)]
     pub fn expect_response(&mut self) {
         self.elements = usize::MAX;
         self.budget = self.budget.min(RESPONSE_BUDGET_MAX);
     }
 
     /// The bytes that it may still allocate.
-    #[doc(hidden)]
     pub fn budget(&self) -> usize {
         self.budget
     }

@@ -89,20 +89,17 @@ impl Writer {
     }
 
     /// For one response, whose `throttle_time_ms` is written as at least this.
-    #[doc(hidden)]
     pub fn with_throttle_time(throttle_time_ms: i32) -> Writer {
         Writer { throttle_time_ms_min: Some(throttle_time_ms), throttle_time_ms, ..Writer::new() }
     }
 
     /// Gives a frame up early if it would be refused for its length, so that its strings are not
     /// all copied first.
-    #[doc(hidden)]
     pub fn with_copied_bytes_max(self, copied_bytes_max: Option<usize>) -> Writer {
         Writer { copied_bytes_max, ..self }
     }
 
     /// The pause of the response, also if its version has no field for it.
-    #[doc(hidden)]
     pub fn throttle_time_ms(&self) -> i32 {
         self.throttle_time_ms
     }

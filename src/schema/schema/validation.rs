@@ -143,7 +143,6 @@ pub fn check(
 }
 
 /// The most memory that `check` needs to decompress the batch.
-#[doc(hidden)]
 pub fn codec_bytes(batch: &Batch) -> usize {
     demand::to_decompress(batch, DECOMPRESSED_BYTES_MAX)
 }

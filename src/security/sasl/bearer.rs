@@ -9,10 +9,8 @@ use super::{LoginError, split_header};
 use crate::principal::Principal;
 use crate::secret::Secret;
 
-#[doc(hidden)]
 pub const INVALID_TOKEN: &str = r#"{"status":"invalid_token"}"#;
 /// The client's answer to an error.
-#[doc(hidden)]
 pub const ACKNOWLEDGEMENT: &[u8] = b"\x01";
 
 /// The client's message. Its extensions are ignored.
@@ -36,7 +34,6 @@ impl Offer {
     }
 
     /// `principal` is that of the verified token.
-    #[doc(hidden)]
     pub fn check_authorization_id(&self, principal: &Principal) -> Result<(), LoginError> {
         match &self.authorization_id {
             Some(id) if id != principal.name() => {
@@ -47,7 +44,6 @@ impl Offer {
     }
 }
 
-#[doc(hidden)]
 pub fn message(token: &Secret, extensions: &BTreeMap<String, String>) -> Secret {
     let pairs: Vec<String> =
         extensions.iter().map(|(key, value)| format!("{key}={value}\x01")).collect();

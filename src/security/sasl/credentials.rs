@@ -47,7 +47,6 @@ pub struct TokenSource {
     pub scope: Option<String>,
     pub extensions: BTreeMap<String, String>,
     /// The `ssl.*` options for HTTPS.
-    #[doc(hidden)]
     pub https: BTreeMap<String, String>,
 }
 
@@ -62,7 +61,6 @@ impl Credentials {
     }
 
     /// What a node sends to `listener` of the others. `key` is the option that names the mechanism.
-    #[doc(hidden)]
     pub fn of_node(
         layers: &Layers,
         (listener, key): (&str, &str),

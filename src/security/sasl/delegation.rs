@@ -15,7 +15,6 @@ use crate::secret::Secret;
 
 /// The `delegation.token.*` options.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct TokenSettings {
     pub secret: Secret,
     pub lifetime_ms_max: i64,
@@ -54,30 +53,25 @@ impl TokenSettings {
 }
 
 /// Whether `caller` may send the requests about tokens. A token must not outlive itself through a new one.
-#[doc(hidden)]
 pub fn may_ask(caller: &Principal) -> bool {
     !caller.is_by_token() && !caller.is_anonymous()
 }
 
 /// Reads a principal of a token's record.
-#[doc(hidden)]
 pub fn principal(text: &str) -> Principal {
     Principal::parse(text).unwrap_or_else(|| Principal::new("", text))
 }
 
 /// When a token ends, in milliseconds since 1970.
-#[doc(hidden)]
 pub fn end_ms(token: &DelegationTokenRecord) -> i64 {
     token.expiration_timestamp.min(token.max_timestamp)
 }
 
-#[doc(hidden)]
 pub fn may_renew(token: &DelegationTokenRecord, who: &Principal) -> bool {
     token.renewers.iter().chain([&token.owner]).any(|named| principal(named).is(who))
 }
 
 /// Whether `who` owns, renews or has requested the token.
-#[doc(hidden)]
 pub fn concerns(token: &DelegationTokenRecord, who: &Principal) -> bool {
     may_renew(token, who) || principal(&token.requester).is(who)
 }

@@ -12,7 +12,6 @@ const FLAGS: [&str; 4] = ["required", "requisite", "sufficient", "optional"];
 
 /// The login modules that Kafka and the JDK bring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Kind {
     Plain,
     Scram,
@@ -59,7 +58,6 @@ impl Module {
     }
 
     /// The error says that the class is unknown.
-    #[doc(hidden)]
     pub fn kind(&self) -> Result<Kind, String> {
         let found = CLASSES.iter().find(|(class, _)| *class == self.class);
         found.map(|(_, kind)| *kind).ok_or_else(|| {
@@ -72,18 +70,15 @@ impl Module {
     }
 
     /// `None` also if it is empty.
-    #[doc(hidden)]
     pub fn option(&self, key: &str) -> Option<&str> {
         self.options.get(key).map(Secret::expose_text).filter(|value| !value.is_empty())
     }
 
-    #[doc(hidden)]
     pub fn is_set(&self, key: &str) -> bool {
         self.option(key).is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
 
     /// The options whose keys begin with `prefix`, without it.
-    #[doc(hidden)]
     pub fn prefixed<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
         let options = self.options.iter();
         options
@@ -118,7 +113,6 @@ impl JaasFile {
         Ok(JaasFile(sections))
     }
 
-    #[doc(hidden)]
     pub fn section(&self, name: &str) -> Option<&[Module]> {
         self.0.get(name).map(Vec::as_slice)
     }

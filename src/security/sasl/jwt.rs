@@ -32,7 +32,6 @@ type Object = Map<String, Value>;
 pub struct KeySet {
     keys: Vec<Key>,
     /// The ids of the keys that verify nothing here.
-    #[doc(hidden)]
     pub unusable: Vec<String>,
 }
 
@@ -71,7 +70,6 @@ impl KeySet {
     }
 
     /// Whether it has the key that `token` names.
-    #[doc(hidden)]
     pub fn has_key_of(&self, token: &Jwt) -> bool {
         self.candidates(token).next().is_some()
     }
@@ -239,7 +237,6 @@ impl Jwt {
 }
 
 /// When a token says that it ends. For its holder, who need not verify it.
-#[doc(hidden)]
 pub fn claimed_end_ms(token: &str) -> Option<i64> {
     time_ms(&Jwt::parse(token).ok()?.claims()?, "exp")
 }

@@ -20,13 +20,11 @@ enum Stage {
     LayerSent,
 }
 
-#[doc(hidden)]
 pub struct Server {
     context: Box<dyn Context>,
     stage: Stage,
 }
 
-#[doc(hidden)]
 pub enum Step {
     Challenge(Vec<u8>),
     Done(Principal),
@@ -70,7 +68,6 @@ impl Server {
     }
 }
 
-#[doc(hidden)]
 pub struct Client {
     context: Box<dyn Context>,
     stage: Stage,

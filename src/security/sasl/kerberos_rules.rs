@@ -13,7 +13,6 @@ static RULE: LazyLock<Regex> = LazyLock::new(|| {
 });
 
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct Rules(Vec<Rule>);
 
 #[derive(Clone, Debug)]

@@ -33,7 +33,6 @@ impl Accounts {
         Ok(principal)
     }
 
-    #[doc(hidden)]
     pub fn check(&self, user: &str, password: &str) -> Result<Principal, LoginError> {
         let (known, decoy) = (self.0.get(user), Secret::default());
         // An unknown user takes as long as a known one.
@@ -47,7 +46,6 @@ impl Accounts {
     }
 }
 
-#[doc(hidden)]
 pub fn message(user: &str, password: &Secret) -> Secret {
     Secret::new([b"\0", user.as_bytes(), b"\0", password.expose()].concat())
 }

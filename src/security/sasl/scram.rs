@@ -65,7 +65,6 @@ impl Hash {
         Secret::new(salted)
     }
 
-    #[doc(hidden)]
     pub fn hmac(self, key: &[u8], data: &[u8]) -> Secret {
         Secret::new(hmac::sign(&hmac::Key::new(self.algorithm(), key), data).as_ref())
     }
@@ -85,7 +84,6 @@ impl Hash {
 /// What a server keeps of a password.
 #[derive(Clone, Debug, Default)]
 pub struct Keys {
-    #[doc(hidden)]
     pub stored: Secret,
     server: Secret,
 }
@@ -97,7 +95,6 @@ impl Keys {
         Keys { stored, server: hash.hmac(salted, b"Server Key") }
     }
 
-    #[doc(hidden)]
     pub fn of_record(record: &UserScramCredentialRecord) -> Keys {
         let (stored, server) = (&record.stored_key[..], &record.server_key[..]);
         Keys { stored: Secret::new(stored), server: Secret::new(server) }
@@ -128,7 +125,6 @@ pub fn random_text(mut draw: impl FnMut() -> u64) -> String {
 }
 
 /// A salt for a user that has none. It is the same each time, and only who knows `secret` can tell it from a real one.
-#[doc(hidden)]
 pub fn derived_salt(secret: &Secret, hash: Hash, user: &str) -> String {
     base36(hash.hmac(secret.expose(), format!("salt,{user}").as_bytes()).expose())
 }

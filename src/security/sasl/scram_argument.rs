@@ -55,7 +55,6 @@ pub fn parse(
 }
 
 /// The records of `initial.scram.users`.
-#[doc(hidden)]
 pub fn first_users(
     layers: &Layers,
     mut draw: impl FnMut() -> u64,

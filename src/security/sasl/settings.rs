@@ -16,7 +16,6 @@ use crate::secret::Secret;
 use crate::types::cold::ColdCollect;
 
 const MECHANISMS: &str = "sasl.enabled.mechanisms";
-#[doc(hidden)]
 pub const KEY_SET_URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
 const SERVER_HANDLERS: [&str; 4] = [
     "oauthbearer.OAuthBearerValidatorCallbackHandler",
@@ -27,25 +26,17 @@ const SERVER_HANDLERS: [&str; 4] = [
 
 #[derive(Clone, Debug)]
 pub struct ListenerSettings {
-    #[doc(hidden)]
     pub mechanisms: Vec<Mechanism>,
-    #[doc(hidden)]
     pub accounts: Accounts,
-    #[doc(hidden)]
     pub bearer: Option<BearerSettings>,
-    #[doc(hidden)]
     pub kerberos: Option<(Identity, Rules)>,
-    #[doc(hidden)]
     pub failure_delay: Duration,
-    #[doc(hidden)]
     pub message_bytes_max: i32,
     /// `connections.max.reauth.ms` of each mechanism that has one.
-    #[doc(hidden)]
     pub lifetimes_ms_max: BTreeMap<Mechanism, i64>,
 }
 
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct BearerSettings {
     pub key_set_url: String,
     pub refresh: Duration,

@@ -106,7 +106,6 @@ impl TlsSettings {
     }
 
     /// For a listener that stands for `model`. What it does not set itself is as there, but for its keystore.
-    #[doc(hidden)]
     pub fn of_listener_like(
         layers: &Layers,
         listener: &str,
@@ -183,20 +182,17 @@ impl TlsSettings {
     }
 
     /// For the file that `SSL_CERT_FILE` names.
-    #[doc(hidden)]
     pub fn with_further_authorities(mut self, path: Option<String>) -> TlsSettings {
         self.further_authorities = path.filter(|_| !self.has_truststore());
         self
     }
 
     /// The files that the options name.
-    #[doc(hidden)]
     pub fn named_paths(&self) -> impl Iterator<Item = &str> {
         self.own.iter().chain(&self.trusted).chain(&self.revoked).filter_map(Source::path)
     }
 
     /// The one path that may name a directory, as in librdkafka.
-    #[doc(hidden)]
     pub fn authority_path(&self) -> Option<&str> {
         self.trusted.iter().find(|source| source.key == "ssl.ca.location")?.path()
     }

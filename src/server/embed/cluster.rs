@@ -99,7 +99,6 @@ impl ClusterBuilder {
     }
 
     /// Gives each node a second listener, whose clients are sent to its proxy. See [`Cluster::behind_proxies`].
-    #[doc(hidden)]
     pub fn proxies(mut self, by_node: Vec<SocketAddr>) -> ClusterBuilder {
         self.proxies = by_node;
         self
@@ -182,7 +181,6 @@ impl Cluster {
     }
 
     /// Where the proxy of each node must forward to.
-    #[doc(hidden)]
     pub fn behind_proxies(&self) -> &[SocketAddr] {
         &self.behind_proxies
     }

@@ -135,7 +135,6 @@ async fn format_directories(
 
 /// The leader that a bootstrap server names for this cluster id, if this node has no metadata yet.
 /// As the sole voter of a new log, the node would begin a second cluster beside that leader's.
-#[doc(hidden)]
 pub async fn rival_leader(env: &DynEnv, start: &StartupConfig, cluster_id: &str) -> Option<NodeId> {
     let servers = &start.membership.bootstrap_servers;
     // The format itself reports a directory that cannot be read.

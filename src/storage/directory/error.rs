@@ -11,7 +11,6 @@ use crate::types::{DirectoryId, NodeId};
 /// The folder that a log directory has while `ottla restore` writes it.
 pub const UNFINISHED_RESTORE: &str = "restore.unfinished";
 /// The file with which `ottla restore` marks a log directory. It has the id of the restore.
-#[doc(hidden)]
 pub const RESTORE_ID_FILE: &str = "restore.id";
 
 fn not_a_log_advice(path: &Path) -> &'static str {

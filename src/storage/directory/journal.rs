@@ -31,7 +31,6 @@ mod decision;
 pub(super) mod file;
 pub mod frame;
 pub(super) mod live_logs;
-#[doc(hidden)]
 pub mod lockout;
 pub mod replay;
 mod scan;

@@ -45,7 +45,6 @@ const LOCK_ADVICE: &str = "\
     #records in its journal. Do not remove the line or any data: run `ottla storage replay`.\n";
 
 /// Release 0.4.0 locked a directory by this version, which Kafka's tools refuse, too.
-#[doc(hidden)]
 pub const LOCKED_VERSION: &str = "1-run-ottla-storage-replay-first";
 
 /// Begins the first line, a comment with the checksum of the others.

@@ -23,7 +23,6 @@ use crate::env::erased::disk::DynFile;
 use crate::protocol::records;
 use crate::types::Offset;
 
-#[doc(hidden)]
 pub mod scrub_pass;
 
 pub(super) const FILE_NAME: &str = "metadata-offset-checkpoint";

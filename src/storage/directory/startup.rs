@@ -168,7 +168,6 @@ pub async fn format(
 
 /// Writes the journals of a stopped node into its segments, and lets other programs use its
 /// directories again. The next start recovers the logs as after any crash.
-#[doc(hidden)]
 pub async fn replay_and_unlock(env: &DynEnv, config: &BrokerConfig) -> Result<(), DirectoryError> {
     let owner = owner(config, &ExpectedCluster::Formatted);
     let mut directories = Vec::new();

@@ -13,7 +13,6 @@ use crate::types::{Offset, TopicId};
 
 impl Log<DynEnv> {
     /// As [`Log::open`], for a log that is new or never has gaps.
-    #[doc(hidden)]
     #[inline(never)]
     pub fn open_boxed(
         env: DynEnv,
@@ -31,7 +30,6 @@ impl Log<DynEnv> {
     }
 
     /// As `Log::recover`.
-    #[doc(hidden)]
     #[inline(never)]
     pub fn recover_boxed(
         env: DynEnv,
@@ -45,7 +43,6 @@ impl Log<DynEnv> {
     }
 
     /// As [`Log::create_anew`].
-    #[doc(hidden)]
     #[inline(never)]
     pub fn create_boxed(
         env: DynEnv,

@@ -71,7 +71,6 @@ pub struct CheckpointState {
 
 /// All that a start knows of a replica's log. New fields go here, because programs build a
 /// `CheckpointState` field by field.
-#[doc(hidden)]
 #[derive(Clone, Copy, Default)]
 pub struct KnownState {
     pub checkpoints: CheckpointState,
@@ -91,7 +90,6 @@ impl KnownState {
     }
 }
 
-#[doc(hidden)]
 pub struct RecoveredLog<E: Env> {
     pub log: Log<E>,
     pub report: RecoveryReport,

@@ -29,7 +29,6 @@ impl<F> SegmentPrefix<F> {
 }
 
 impl<E: Env> Log<E> {
-    #[doc(hidden)]
     pub fn plan_writeback(&self) -> Writeback<FileOf<E>> {
         if self.in_place_end() == self.durable_end() && !self.pending_flush.is_journaled() {
             return Writeback::Nothing;
@@ -50,7 +49,6 @@ impl<E: Env> Log<E> {
     }
 
     /// To be called when `prefix` is synced. The durable end stays: only a flush moves it.
-    #[doc(hidden)]
     pub fn on_written_back(&mut self, prefix: &SegmentPrefix<FileOf<E>>) {
         if prefix.truncations != self.offsets.truncations() {
             return;

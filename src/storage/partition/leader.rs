@@ -75,7 +75,6 @@ pub struct FollowerState {
 
 /// The follower has synced its log up to `end` since it sent its last fetch.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub struct FollowerAck {
     pub replica: NodeId,
     pub broker_epoch: BrokerEpoch,

@@ -113,7 +113,6 @@ impl Partition {
     }
 
     /// As `search_by_time`. The batch that has the record is decompressed within `memory`.
-    #[doc(hidden)]
     pub async fn search_by_time_within(
         &self,
         timestamp_ms: Option<i64>,

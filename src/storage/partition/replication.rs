@@ -108,7 +108,6 @@ impl Partition {
     }
 
     /// Handles an acknowledgement that comes between two fetches.
-    #[doc(hidden)]
     pub fn on_follower_durable(self: &Arc<Self>, ack: &FollowerAck) {
         let mut state = self.lock();
         if state.unavailable.is_none() {
@@ -267,7 +266,6 @@ impl Partition {
 
     /// For a `fetch` that was sent during a sync: ready when more of its records are durable than
     /// `acked_end`. `None` if that will not happen, as after a change of the leader.
-    #[doc(hidden)]
     pub fn poll_durable_beyond(
         &self,
         fetch: &ReplicaFetch,

@@ -46,7 +46,6 @@ impl Validation {
     }
 
     /// The most memory that the codecs of `run` will need.
-    #[doc(hidden)]
     pub fn codec_bytes(&self) -> usize {
         codec_bytes(&self.records, &self.rules)
     }

@@ -133,7 +133,6 @@ impl Bucket {
     }
 
     /// The partitions that have lost all their objects, so that no manifest can be rebuilt.
-    #[doc(hidden)]
     pub async fn lost_partitions(&self) -> Result<Vec<TopicIdPartition>, RemoteError> {
         let expected = Vec::from_iter(self.expected_revisions().await?);
         let folders =

@@ -35,7 +35,6 @@ pub struct PointId {
 impl PointId {
     /// A point from the future was taken by a wrong clock, and must not count as new until that
     /// time comes. So its distance from now counts in both directions.
-    #[doc(hidden)]
     pub fn age(self, now_ms: i64) -> Duration {
         Duration::from_millis(now_ms.abs_diff(self.time_ms))
     }

@@ -13,14 +13,12 @@ impl SharePartitions {
         let led = self.of_group(group).into_iter().filter(|share| share.is_led(image));
         let described = led.filter_map(|share| {
             let topic = image.topic_by_id(share.key.topic)?.name.to_string();
-            let describe = |window: &Window| {
-                let mut in_flight = InFlight::default();
-                in_flight.topic = topic;
-                in_flight.partition = share.key.partition;
-                in_flight.locked = window.acquired_count();
-                in_flight.delayed = window.delayed_count();
-                in_flight.awaiting_letter = window.archiving_count();
-                in_flight
+            let describe = |window: &Window| InFlight {
+                topic,
+                partition: share.key.partition,
+                locked: window.acquired_count(),
+                delayed: window.delayed_count(),
+                awaiting_letter: window.archiving_count(),
             };
             share.view(describe).ok()
         });

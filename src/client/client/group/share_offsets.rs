@@ -56,7 +56,6 @@ impl<E: Env> Client<E> {
     }
 }
 
-#[doc(hidden)]
 pub fn describe_request(
     groups: impl IntoIterator<Item = Text>,
 ) -> DescribeShareGroupOffsetsRequest {
@@ -64,7 +63,6 @@ pub fn describe_request(
     DescribeShareGroupOffsetsRequest { groups: groups.into_iter().map(group).collect() }
 }
 
-#[doc(hidden)]
 pub fn read_offsets(
     group: &DescribeShareGroupOffsetsResponseGroup,
 ) -> Result<ShareOffsets, CallError> {
@@ -83,7 +81,6 @@ pub fn read_offsets(
     Ok(offsets)
 }
 
-#[doc(hidden)]
 pub fn alter_request<'a>(
     group: &str,
     offsets: impl Iterator<Item = (&'a str, i32, i64)>,

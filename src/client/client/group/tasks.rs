@@ -25,7 +25,6 @@ impl Inputs<'_> {
     }
 
     /// The most that `partitions` can find. A topology may name a topic many times.
-    #[doc(hidden)]
     pub fn partitions_max(&self, member: &Member) -> usize {
         let counts = member.assignment.active_tasks.iter().map(|tasks| {
             self.0.get(&tasks.subtopology_id).map_or(0, Vec::len) * tasks.partitions.len()

@@ -59,7 +59,6 @@ pub(super) struct Claim {
 }
 
 /// The entries for one group.
-#[doc(hidden)]
 pub struct Journal {
     name: String,
     topic: Option<Topic>,

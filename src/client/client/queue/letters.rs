@@ -36,7 +36,6 @@ enum Lookup {
 }
 
 /// Why a letter with a copy is not sent back.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Obstacle {
     #[error("its transaction was aborted")]
@@ -80,7 +79,6 @@ pub struct DeadLetters<E: Env> {
 
 impl DeadLetter {
     /// `None` also if it was sent back.
-    #[doc(hidden)]
     pub fn unsent(read: ConsumedRecord, group: &str, journal: &Journal) -> Option<DeadLetter> {
         if journal.claims().is_sent(read.partition, read.offset.0) {
             return None;
@@ -215,7 +213,6 @@ impl<E: Env> DeadLetters<E> {
     }
 
     /// For a letter that has a copy after `restore`.
-    #[doc(hidden)]
     pub fn obstacle(&self, letter: &DeadLetter) -> Option<Obstacle> {
         if !self.assumes_unsent && self.journal.earlier(letter) == Earlier::Unknown {
             return Some(Obstacle::MaybeSent);

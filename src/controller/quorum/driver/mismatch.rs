@@ -25,7 +25,6 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// A peer that was not asked for so long may have been repaired.
 const REFUSAL_AGE_MAX: Duration = Duration::from_secs(10);
 /// The endpoint type of DescribeCluster that a controller's listener answers.
-#[doc(hidden)]
 pub const CONTROLLER_ENDPOINTS: i8 = 2;
 
 const REJOIN: &str = "Do not empty this node's disks: they may have the only copy of some records. To \

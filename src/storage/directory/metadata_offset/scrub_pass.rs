@@ -21,7 +21,6 @@ const POSITION: u64 = SLOTS * SLOT_BYTES;
 
 /// The scrubber's latest pass over the logs of a directory, which it takes in the order of their ids.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ScrubPass {
     /// By the wall clock.
     pub begun_ms: i64,
@@ -65,13 +64,11 @@ impl MetadataOffsetFile {
 
 impl LogDirectory {
     /// `None` before the first pass.
-    #[doc(hidden)]
     pub fn scrub_pass(&self) -> Option<ScrubPass> {
         self.metadata_offset.scrub_pass().clone()
     }
 
     /// The file of a directory that is not healthy keeps its earlier place.
-    #[doc(hidden)]
     pub async fn record_scrub_pass(self: &Arc<Self>, pass: ScrubPass) {
         *self.metadata_offset.scrub_pass() = Some(pass.clone());
         if !self.is_healthy() {
