@@ -18,46 +18,40 @@
 //! | run one broker; stop, kill and restart it | [`Node`] |
 //! | run a replicated cluster, and test a failover | [`Cluster`] |
 //! | produce, consume and administer without another client library | [`client`], with [`env::tokio::TokioEnv`] |
-//! | encode and decode Kafka's requests, responses and record batches | [`protocol`], [`types`] |
-//! | parse and validate broker options | [`config`] |
-//! | give the client another clock, network or disk | [`env`](mod@env) |
-//!
-//! The other modules are the inner layers of the broker. They are hidden here, and may change in any release, except
-//! for `server::node::run` and for reading a log with `log::Log`.
+//! | send any of Kafka's requests with the client, and read its records | [`protocol`], [`types`] |
 
-// This package only gives the crates of `src/` the paths that users know. `ARCHITECTURE.md` is the
-// map of those crates.
+// This package only gives users their paths. `ARCHITECTURE.md` is the map of the crates of `src/`.
 
 #[doc(inline)]
 pub use {
     ottla_base::types,
     ottla_client::client,
-    ottla_config::config,
-    ottla_protocol as protocol,
-    ottla_schema::search,
-    ottla_security as security,
     ottla_server::{Cluster, ClusterBuilder, Error, Node, NodeBuilder},
 };
 
-/// The environment of the broker: clock, network, disk, random numbers and tasks.
-///
-/// [`Env`](env::Env) is the way to all of them, and [`tokio`](env::tokio) has the real ones.
-pub mod env {
-    #[doc(inline)]
-    pub use {ottla_base::env::*, ottla_os as tokio};
+/// The addresses that a client begins with.
+pub mod config {
+    /// Reads `HOST:PORT`, as [`Node::bootstrap_servers`](crate::Node::bootstrap_servers) has it.
+    pub mod listener {
+        #[doc(inline)]
+        pub use ottla_config::config::listener::parse_address;
+    }
 }
 
-#[doc(hidden)]
-pub use {
-    ottla_admin as admin,
-    ottla_base::metrics,
-    ottla_broker::{api, broker, coordination, queues},
-    ottla_chaos as chaos,
-    ottla_controller::{controller, quorum},
-    ottla_coordinator as coordinator,
-    ottla_coordinator::delivery,
-    ottla_metadata as metadata,
-    ottla_schema::schema,
-    ottla_server::{http, run_node, run_supervised_node, server},
-    ottla_storage::{directory, log, partition, remote, storage},
-};
+/// What a client runs on: a clock, a network and tasks.
+pub mod env {
+    #[doc(inline)]
+    pub use ottla_base::env::Env;
+
+    /// The real ones, on Tokio.
+    pub mod tokio {
+        #[doc(inline)]
+        pub use ottla_os::{Descriptors, TokioEnv};
+    }
+}
+
+/// Kafka's requests, responses and records, as the client's calls take and return them.
+pub mod protocol {
+    #[doc(inline)]
+    pub use ottla_protocol::{api, error, messages, records, wire};
+}

@@ -17,22 +17,22 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ottla::config::builder::{ConfigBuilder, StartupConfig};
-use ottla::config::layers::Origin;
-use ottla::env::tokio::TokioEnv;
-use ottla::protocol::frame::{decode_response, encode_request};
-use ottla::protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
-use ottla::protocol::messages::produce_request::{
+use ottla_config::config::builder::{ConfigBuilder, StartupConfig};
+use ottla_config::config::layers::Origin;
+use ottla_os::TokioEnv;
+use ottla_protocol::frame::{decode_response, encode_request};
+use ottla_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
+use ottla_protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
-use ottla::protocol::records::batch::{Batch, TimestampType};
-use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
-use ottla::protocol::records::compression::Codec;
-use ottla::protocol::records::record::Header;
-use ottla::protocol::records::validate::{Rules, validate};
-use ottla::protocol::wire::writer::Writer;
-use ottla::protocol::wire::{Records, Request, Text};
-use ottla::server::node;
+use ottla_protocol::records::batch::{Batch, TimestampType};
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use ottla_protocol::records::compression::Codec;
+use ottla_protocol::records::record::Header;
+use ottla_protocol::records::validate::{Rules, validate};
+use ottla_protocol::wire::writer::Writer;
+use ottla_protocol::wire::{Records, Request, Text};
+use ottla_server::server::node;
 
 struct Counting;
 
@@ -231,7 +231,7 @@ fn run_broker(dir: &Path, work: impl FnOnce(SocketAddr) + Send + 'static) {
         });
     };
     let stop = async { drop(stop.await) };
-    let running = ottla::run_node(env, start_of(dir), Box::new(on_ready), Box::pin(stop));
+    let running = ottla_server::run_node(env, start_of(dir), Box::new(on_ready), Box::pin(stop));
     runtime.block_on(running).expect("it stops cleanly");
 }
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use ottla::protocol::messages::visit_all;
-use ottla::protocol::wire::reader::Reader;
-use ottla::protocol::wire::writer::Writer;
-use ottla::protocol::wire::{DecodeError, Kind, Message, Visitor};
+use ottla_protocol::messages::visit_all;
+use ottla_protocol::wire::reader::Reader;
+use ottla_protocol::wire::writer::Writer;
+use ottla_protocol::wire::{DecodeError, Kind, Message, Visitor};
 
 use crate::schema;
 use crate::wire_bytes::{self, Draw};

@@ -6,15 +6,15 @@ use std::fs;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::frame::RequestFrame;
-use ottla::protocol::messages::api_versions_response::ApiVersionsResponse;
-use ottla::protocol::messages::request_header::RequestHeader;
-use ottla::protocol::messages::response_header::ResponseHeader;
-use ottla::protocol::messages::visit_all;
-use ottla::protocol::wire::reader::Reader;
-use ottla::protocol::wire::writer::Writer;
-use ottla::protocol::wire::{Kind, Message, Visitor};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::frame::RequestFrame;
+use ottla_protocol::messages::api_versions_response::ApiVersionsResponse;
+use ottla_protocol::messages::request_header::RequestHeader;
+use ottla_protocol::messages::response_header::ResponseHeader;
+use ottla_protocol::messages::visit_all;
+use ottla_protocol::wire::reader::Reader;
+use ottla_protocol::wire::writer::Writer;
+use ottla_protocol::wire::{Kind, Message, Visitor};
 use serde_json::Value;
 
 /// Keeps the test from becoming empty unseen.

@@ -1,16 +1,16 @@
 //! Bytes that nobody honest would send: no panic, and memory in proportion.
 
 use bytes::Bytes;
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::frame::{RequestFrame, decoded_bytes_max};
-use ottla::protocol::messages::api_versions_request::ApiVersionsRequest;
-use ottla::protocol::messages::delete_groups_request::DeleteGroupsRequest;
-use ottla::protocol::messages::heartbeat_response::HeartbeatResponse;
-use ottla::protocol::messages::metadata_request::MetadataRequest;
-use ottla::protocol::messages::sasl_authenticate_request::SaslAuthenticateRequest;
-use ottla::protocol::messages::{decode_metadata_record, visit_all};
-use ottla::protocol::wire::reader::Reader;
-use ottla::protocol::wire::{DecodeError, Message, Visitor};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::frame::{RequestFrame, decoded_bytes_max};
+use ottla_protocol::messages::api_versions_request::ApiVersionsRequest;
+use ottla_protocol::messages::delete_groups_request::DeleteGroupsRequest;
+use ottla_protocol::messages::heartbeat_response::HeartbeatResponse;
+use ottla_protocol::messages::metadata_request::MetadataRequest;
+use ottla_protocol::messages::sasl_authenticate_request::SaslAuthenticateRequest;
+use ottla_protocol::messages::{decode_metadata_record, visit_all};
+use ottla_protocol::wire::reader::Reader;
+use ottla_protocol::wire::{DecodeError, Message, Visitor};
 
 use crate::allocation::held_max;
 use crate::wire_bytes::{self, Draw};

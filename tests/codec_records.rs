@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use bytes::Bytes;
-use ottla::protocol::messages::{
+use ottla_protocol::messages::{
     MetadataRecord, decode_metadata_record, encode_metadata_record, visit_all,
 };
-use ottla::protocol::wire::reader::Reader;
-use ottla::protocol::wire::writer::Writer;
-use ottla::protocol::wire::{DecodeError, Kind, Message, Visitor};
+use ottla_protocol::wire::reader::Reader;
+use ottla_protocol::wire::writer::Writer;
+use ottla_protocol::wire::{DecodeError, Kind, Message, Visitor};
 
 use crate::codec_golden::{golden, unhex};
 

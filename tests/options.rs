@@ -4,20 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-use ottla::api;
-use ottla::config::broker::BROKER_OPTIONS;
-use ottla::config::client_metrics::CLIENT_METRICS_OPTIONS;
-use ottla::config::describe::ConfigEntry;
-use ottla::config::group::GROUP_OPTIONS;
-use ottla::config::layers::Layers;
-use ottla::config::option::{Opt, find};
-use ottla::config::quota::QUOTA_OPTIONS;
-use ottla::config::stored::{
+use ottla_broker::api;
+use ottla_config::config::broker::BROKER_OPTIONS;
+use ottla_config::config::client_metrics::CLIENT_METRICS_OPTIONS;
+use ottla_config::config::describe::ConfigEntry;
+use ottla_config::config::group::GROUP_OPTIONS;
+use ottla_config::config::layers::Layers;
+use ottla_config::config::option::{Opt, find};
+use ottla_config::config::quota::QUOTA_OPTIONS;
+use ottla_config::config::stored::{
     STORED_BY_BROKERS, STORED_BY_CLIENT_METRICS, STORED_BY_GROUPS, STORED_BY_TOPICS, StoredOption,
 };
-use ottla::config::topic::{TOPIC_OPTIONS, fallbacks};
-use ottla::config::unsupported;
-use ottla::config::{self, describe, option};
+use ottla_config::config::topic::{TOPIC_OPTIONS, fallbacks};
+use ottla_config::config::{self, describe, option, unsupported};
 
 /// Every key that Kafka 4.4.0 describes: entity, name, type, dynamic, sensitive, default, synonyms.
 const FACTS: &str = include_str!("golden/configs-4.4.0.tsv");
@@ -204,7 +203,7 @@ fn generated_docs_are_current() {
     let pages = [
         ("docs/configuration.md", config::docs::page()),
         ("docs/apis.md", api::docs::page()),
-        ("docs/files.md", ottla::directory::file_kinds::page()),
+        ("docs/files.md", ottla_storage::directory::file_kinds::page()),
     ];
     for (path, expected) in pages {
         if std::env::var_os("OTTLA_WRITE_DOCS").is_some() {

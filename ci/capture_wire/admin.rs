@@ -1,7 +1,7 @@
 //! Configuration, quotas, credentials.
 
 use bytes::Bytes;
-use ottla::protocol::messages::{
+use ottla_protocol::messages::{
     alter_client_quotas_request, alter_configs_request, alter_partition_reassignments_request,
     alter_user_scram_credentials_request, describe_acls_request, describe_client_quotas_request,
     describe_configs_request, describe_delegation_token_request,
@@ -9,7 +9,7 @@ use ottla::protocol::messages::{
     incremental_alter_configs_request, list_config_resources_request,
     list_partition_reassignments_request, sasl_handshake_request, update_features_request,
 };
-use ottla::protocol::wire::Text;
+use ottla_protocol::wire::Text;
 
 use super::Capture;
 

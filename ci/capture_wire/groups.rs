@@ -1,8 +1,9 @@
 //! Classic, consumer, share and streams groups.
 
 use bytes::Bytes;
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::messages::{
+use ottla_base::types::TopicId;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::messages::{
     consumer_group_describe_request, consumer_group_heartbeat_request, delete_groups_request,
     describe_groups_request, describe_share_group_offsets_request, find_coordinator_request,
     heartbeat_request, join_group_request, leave_group_request, list_groups_request,
@@ -10,8 +11,7 @@ use ottla::protocol::messages::{
     share_group_describe_request, share_group_heartbeat_request, streams_group_describe_request,
     streams_group_heartbeat_request, sync_group_request,
 };
-use ottla::protocol::wire::{Request, Text};
-use ottla::types::TopicId;
+use ottla_protocol::wire::{Request, Text};
 
 use super::{Capture, text};
 

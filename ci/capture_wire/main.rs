@@ -13,12 +13,12 @@ use std::net::TcpStream;
 use std::{env, fs};
 
 use bytes::Bytes;
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::frame;
-use ottla::protocol::messages::metadata_request::MetadataRequest;
-use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
-use ottla::protocol::wire::writer::Writer;
-use ottla::protocol::wire::{Request, Text};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::frame;
+use ottla_protocol::messages::metadata_request::MetadataRequest;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+use ottla_protocol::wire::writer::Writer;
+use ottla_protocol::wire::{Request, Text};
 
 mod admin;
 mod groups;

@@ -1,14 +1,14 @@
 //! The cluster, its topics, and records in them.
 
-use ottla::protocol::messages::{
+use ottla_base::types::TopicId;
+use ottla_protocol::messages::{
     alter_replica_log_dirs_request, api_versions_request, create_partitions_request,
     create_topics_request, delete_records_request, delete_topics_request, describe_cluster_request,
     describe_log_dirs_request, describe_quorum_request, describe_topic_partitions_request,
     fetch_request, list_offsets_request, metadata_request, offset_for_leader_epoch_request,
     produce_request, unregister_broker_request,
 };
-use ottla::protocol::wire::Text;
-use ottla::types::TopicId;
+use ottla_protocol::wire::Text;
 
 use super::{Capture, batch, text};
 

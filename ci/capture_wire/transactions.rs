@@ -1,14 +1,14 @@
 //! One transaction, from its producer id to its abort.
 
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::messages::{
+use ottla_base::types::{ProducerId, TopicId};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::messages::{
     add_offsets_to_txn_request, add_partitions_to_txn_request, describe_producers_request,
     describe_transactions_request, end_txn_request, fetch_request, find_coordinator_request,
     init_producer_id_request, list_transactions_request, produce_request,
     txn_offset_commit_request,
 };
-use ottla::protocol::records::build::Producer;
-use ottla::types::{ProducerId, TopicId};
+use ottla_protocol::records::build::Producer;
 
 use super::{Capture, batch};
 

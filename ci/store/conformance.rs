@@ -4,12 +4,12 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ottla::env::Env;
-use ottla::env::store::{
+use ottla_base::env::Env;
+use ottla_base::env::store::{
     ListedPage, ObjectVersion, PutCondition, Store, StoreCall, StoreCredentials, StoreError,
     StoreOptions, conformance,
 };
-use ottla::env::tokio::TokioEnv;
+use ottla_os::TokioEnv;
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();

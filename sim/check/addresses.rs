@@ -7,15 +7,15 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use ottla::env::probe::Event;
-use ottla::types::BrokerEpoch;
-use ottla::types::cold::ColdCollect;
+use ottla_base::env::probe::Event;
+use ottla_base::types::BrokerEpoch;
+use ottla_base::types::cold::ColdCollect;
+use ottla_sim_invariants::Invariant::HealthyBrokerKept;
+use ottla_sim_invariants::Violation;
+use ottla_sim_plan::Plan;
+use ottla_sim_world::world::{World, id_of, node_of};
 
-use super::Invariant::HealthyBrokerKept;
-use super::Violation;
 use super::state::StateChecker;
-use crate::plan::Plan;
-use crate::world::{World, id_of, node_of};
 
 pub struct AddressChecker {
     applies_until: Duration,

@@ -23,7 +23,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-use crate::plan::{NodeRole, Plan};
+use ottla_sim_plan::{NodeRole, Plan};
 
 /// The name of a topic and the number of a partition.
 pub type Partition = (String, u32);
@@ -177,8 +177,9 @@ impl State {
 
 #[cfg(test)]
 mod tests {
+    use ottla_sim_plan::fault::{Damage, Fault, PlannedFault, Repair};
+
     use super::*;
-    use crate::plan::fault::{Damage, Fault, PlannedFault, Repair};
 
     fn orders<const N: usize>(index: u32, holders: [usize; N]) -> Copies {
         (("orders".to_string(), index), holders.into())

@@ -13,16 +13,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Mutex;
 
-use ottla::env::probe::Event;
-use ottla::types::{Offset, TopicId};
+use ottla_base::env::probe::Event;
+use ottla_base::types::{Offset, TopicId};
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_world::disk::volume::Volume;
+use ottla_sim_world::history::{Entry, HistoryEvent, topic_name};
+use ottla_sim_world::world::World;
 
 use super::state::image::{self, View};
 use super::state::log_dir;
-use super::{Invariant, Violation};
 use crate::budget::Budget;
-use crate::disk::volume::Volume;
-use crate::world::World;
-use ottla_sim_world::history::{Entry, HistoryEvent, topic_name};
 
 const RECOVERY_POINTS: &str = "recovery-point-offset-checkpoint";
 
@@ -220,9 +220,10 @@ fn batch_of(what: &HistoryEvent) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use ottla_sim_plan::Plan;
+    use ottla_sim_plan::fault::{Damage, Fault, PlannedFault, Repair};
+
     use super::*;
-    use crate::plan::Plan;
-    use crate::plan::fault::{Damage, Fault, PlannedFault, Repair};
 
     fn budget(damaged: &[u32]) -> Budget {
         let repair = Repair { after_ms: 1, power: None };

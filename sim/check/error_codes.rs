@@ -1,12 +1,12 @@
 //! Every response of every node has only error codes that the clients of its version know (`ErrorCodesKnown`).
 //! The response is read by the schema, so no field is left out.
 
-use ottla::api::error::versions::is_known;
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::error::ErrorCode;
+use ottla_broker::api::error::versions::is_known;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_world::fields::walk::walk;
 
-use crate::check::{Invariant, Violation};
-use crate::fields::walk::walk;
 use crate::messages::{TABLES, after_tags};
 
 /// Checks a response, from the end of its correlation id on. Returns whether it has an error, and `None` if it
@@ -43,12 +43,12 @@ pub fn check(api: ApiKey, version: i16, response: &[u8]) -> Option<Result<bool, 
 
 #[cfg(test)]
 mod tests {
-    use ottla::protocol::frame::encode_response;
-    use ottla::protocol::messages::response_header::ResponseHeader;
-    use ottla::protocol::messages::txn_offset_commit_response::{
+    use ottla_protocol::frame::encode_response;
+    use ottla_protocol::messages::response_header::ResponseHeader;
+    use ottla_protocol::messages::txn_offset_commit_response::{
         TxnOffsetCommitResponse, TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
     };
-    use ottla::protocol::wire::writer::Writer;
+    use ottla_protocol::wire::writer::Writer;
 
     use super::*;
 

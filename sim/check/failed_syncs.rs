@@ -6,13 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use ottla::env::probe::Event;
-use ottla::types::TopicId;
-
-use super::Invariant::FailedSyncNeverDurable;
-use super::Violation;
-use crate::disk::damage::FileKind;
-use crate::world::World;
+use ottla_base::env::probe::Event;
+use ottla_base::types::TopicId;
+use ottla_sim_invariants::Invariant::FailedSyncNeverDurable;
+use ottla_sim_invariants::Violation;
+use ottla_sim_world::disk::damage::FileKind;
+use ottla_sim_world::world::World;
 
 #[derive(Default)]
 pub struct FailedSyncChecker {

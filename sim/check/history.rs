@@ -20,13 +20,13 @@
 
 use std::collections::BTreeSet;
 
+use ottla_sim_invariants::Violation;
+use ottla_sim_invariants::cases::Cases;
+use ottla_sim_invariants::causes::Causes;
+use ottla_sim_world::history::{Entry, HistoryEvent};
 use serde::{Deserialize, Serialize};
 
 use self::history_index::{BatchOutcome, HistoryIndex};
-use super::Violation;
-use super::cases::Cases;
-use super::causes::Causes;
-use ottla_sim_world::history::{Entry, HistoryEvent};
 
 mod admin;
 mod deletions;
@@ -180,8 +180,9 @@ fn count(tables: &HistoryIndex, summary: &mut Summary) {
 
 #[cfg(test)]
 mod tests {
+    use ottla_sim_invariants::Invariant;
+
     use super::history_builder::HistoryBuilder;
-    use crate::check::Invariant;
 
     #[test]
     fn a_wrong_answer_is_found_without_a_last_reading() {

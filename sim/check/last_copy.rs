@@ -41,11 +41,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ottla::directory::name::TopicPartition;
-use ottla::env::probe::Event;
-use ottla::metadata::image::MetadataImage;
-use ottla::protocol::records::batch::Batch;
-use ottla::types::{TopicId, TopicIdPartition};
+use ottla_base::env::probe::Event;
+use ottla_base::types::{TopicId, TopicIdPartition};
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::records::batch::Batch;
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_plan::Plan;
+use ottla_sim_world::disk::removals::{Call, Removal};
+use ottla_sim_world::store::Objects;
+use ottla_sim_world::world::World;
+use ottla_storage::directory::name::TopicPartition;
 
 use self::ledger::{Ledger, Records};
 use self::limits::Limit;
@@ -53,12 +58,7 @@ use self::places::StoredSegments;
 use self::reasons::Circumstances;
 use self::requests::Requests;
 use super::objects::{Key, StoreReader};
-use super::{Invariant, Violation};
 use crate::budget::Budget;
-use crate::disk::removals::{Call, Removal};
-use crate::plan::Plan;
-use crate::store::Objects;
-use crate::world::World;
 
 mod compaction;
 mod ledger;

@@ -6,12 +6,11 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use ottla::env::probe::Event;
-use ottla::types::{Offset, TopicIdPartition};
-
-use super::Invariant::CommitsWithoutDelay;
-use super::Violation;
-use crate::plan::Plan;
+use ottla_base::env::probe::Event;
+use ottla_base::types::{Offset, TopicIdPartition};
+use ottla_sim_invariants::Invariant::CommitsWithoutDelay;
+use ottla_sim_invariants::Violation;
+use ottla_sim_plan::Plan;
 
 /// Less than the 500 ms that the fetch of a follower waits for news.
 const COMMIT_MAX: Duration = Duration::from_millis(400);

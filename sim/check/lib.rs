@@ -1,7 +1,7 @@
 //! The checkers that watch a run: they see probes, disks, the store and the clients' history.
 //!
 //! Invariants:
-//! - A checker names the [`Invariant`] that broke, and shows the least evidence that convinces.
+//! - A checker names the `Invariant` that broke, and shows the least evidence that convinces.
 //! - Lost data is excused only if `budget` has permitted the fault that destroyed its last copy.
 //! - No workload depends on this crate, so a change here is quick to compile.
 //!
@@ -12,12 +12,6 @@
 //! compares the logs of two clusters. Each of the other files checks one rule.
 
 #![cfg(madsim)]
-
-use ottla_sim_invariants::{Invariant, Violation, cases, causes, coordinators, partition_changes};
-use ottla_sim_plan as plan;
-use ottla_sim_world::{disk, fields, first_values, prng, store, trace, triggers, world};
-
-use crate as check;
 
 pub mod addresses;
 pub mod budget;

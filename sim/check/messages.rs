@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use ottla::protocol::api::ApiKey;
-
-use crate::fields::Tables;
-use crate::fields::schema::{Message, Type};
-use crate::fields::walk::{Kind, walk};
+use ottla_protocol::api::ApiKey;
+use ottla_sim_world::fields::Tables;
+use ottla_sim_world::fields::schema::{Message, Type};
+use ottla_sim_world::fields::walk::{Kind, walk};
 
 pub(crate) static TABLES: LazyLock<Tables> = LazyLock::new(Tables::read);
 

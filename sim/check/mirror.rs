@@ -12,24 +12,24 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use ottla::admin::cluster::PartitionId;
-use ottla::admin::mirror::promotion::OpenTransaction;
-use ottla::env::probe::Event;
-use ottla::metadata::image::MetadataImage;
-use ottla::types::{TopicId, TopicIdPartition};
+use ottla_admin::cluster::PartitionId;
+use ottla_admin::mirror::promotion::OpenTransaction;
+use ottla_base::env::probe::Event;
+use ottla_base::types::{TopicId, TopicIdPartition};
+use ottla_metadata::image::MetadataImage;
+use ottla_sim_invariants::Invariant::{
+    AcknowledgedNeverLost, FailoverTearsNothing, MirrorDestroysNothing, MirroredIdsApart,
+    OffsetsFollowRecords, OnlyMirrorAppends, PromotionIsWhole,
+};
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_plan::Plan;
+use ottla_sim_plan::mirror::{MirrorPlan, Side, TOMBSTONE_TIME};
+use ottla_sim_world::world::{World, node_of};
 
 use self::appends::{Append, CopyState, Listed, continues};
 use self::logs::{Partition, Replica, records};
 use self::transactions::{Part, TransactionBatch};
-use crate::check::Invariant::{
-    AcknowledgedNeverLost, FailoverTearsNothing, MirrorDestroysNothing, MirroredIdsApart,
-    OffsetsFollowRecords, OnlyMirrorAppends, PromotionIsWhole,
-};
-use crate::check::state::StateChecker;
-use crate::check::{Invariant, Violation};
-use crate::plan::Plan;
-use crate::plan::mirror::{MirrorPlan, Side, TOMBSTONE_TIME};
-use crate::world::{World, node_of};
+use crate::state::StateChecker;
 
 mod appends;
 mod logs;

@@ -1,4 +1,4 @@
-//! Reads the object store by the description of its formats, without any code of `ottla::remote`. So a mistake there is not
+//! Reads the object store by the description of its formats, without any code of `ottla_storage::remote`. So a mistake there is not
 //! made on both sides, and a change of the format that keeps its number is noticed. An error is the evidence.
 
 use std::collections::BTreeMap;
@@ -6,15 +6,15 @@ use std::collections::btree_map::Entry;
 use std::ops::Range;
 
 use bytes::Bytes;
-use ottla::protocol::records::batch::Batch;
-use ottla::types::{LeaderEpoch, Offset, TopicId, TopicIdPartition};
+use ottla_base::types::{LeaderEpoch, Offset, TopicId, TopicIdPartition};
+use ottla_protocol::records::batch::Batch;
+use ottla_sim_plan::store::STORE_URL;
+use ottla_sim_world::store::Objects;
 use serde::de::DeserializeOwned;
 
 use self::format::{
     Block, Extent, Index, Manifest, ObjectName, Page, PageRef, PartitionPoint, Point, Segment,
 };
-use crate::plan::store::STORE_URL;
-use crate::store::Objects;
 
 pub mod format;
 #[cfg(test)]

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Invariant, Violation};
+use ottla_sim_invariants::{Invariant, Violation};
 
 /// The first advance may be work that had begun during the faults.
 const STREAK_MIN: u32 = 2;

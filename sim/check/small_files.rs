@@ -1,11 +1,10 @@
 //! A small file that is overwritten, or renamed before it is synced, may be torn after a power cut. That is a
 //! fault whether or not the power is cut (`FilesReplacedAtomically`).
 
-use ottla::env::probe::Event;
-
-use super::Invariant::FilesReplacedAtomically;
-use super::Violation;
-use crate::world::World;
+use ottla_base::env::probe::Event;
+use ottla_sim_invariants::Invariant::FilesReplacedAtomically;
+use ottla_sim_invariants::Violation;
+use ottla_sim_world::world::World;
 
 /// The disk notes such files. It is asked whenever a log becomes durable further.
 pub fn observe(world: &World, node: usize, event: &Event) {

@@ -14,11 +14,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use ottla::env::probe::Event;
-use ottla::metadata::image::MetadataImage;
-use ottla::protocol::mirror::is_mirrored_id;
-use ottla::types::cold::ColdCollect;
-use ottla::types::{Offset, TopicId, TopicIdPartition};
+use ottla_base::env::probe::Event;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{Offset, TopicId, TopicIdPartition};
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::mirror::is_mirrored_id;
+use ottla_sim_invariants::Invariant::{
+    self, AcknowledgedNeverLost, CommittedMetadataKept, CommittedNeverChanges, DurableBeforeAck,
+    HighWatermarkNeverFalls, OffsetNeverChanges, RecoveryKeepsDurable,
+};
+use ottla_sim_invariants::Violation;
+use ottla_sim_plan::{DATA_DIR, Plan, SECOND_DIR};
+use ottla_sim_world::disk::NodeDisk;
+use ottla_sim_world::disk::volume::Volume;
+use ottla_sim_world::first_values::FirstValues;
+use ottla_sim_world::triggers::{Milestone, Window};
+use ottla_sim_world::world::World;
 
 use self::committed_log::CommittedLog;
 use self::compacted_logs::CompactedLogs;
@@ -30,19 +41,8 @@ use self::quorum::{Quorum, VotersInForce};
 use self::replica::Replica;
 use self::retention::ExpiredSegments;
 use self::segments::Segments;
-use super::Invariant::{
-    self, AcknowledgedNeverLost, CommittedMetadataKept, CommittedNeverChanges, DurableBeforeAck,
-    HighWatermarkNeverFalls, OffsetNeverChanges, RecoveryKeepsDurable,
-};
-use super::Violation;
+use self::stored::StoredLogs;
 use crate::budget::Copies;
-use crate::check::state::stored::StoredLogs;
-use crate::disk::NodeDisk;
-use crate::disk::volume::Volume;
-use crate::first_values::FirstValues;
-use crate::plan::{DATA_DIR, Plan, SECOND_DIR};
-use crate::triggers::{Milestone, Window};
-use crate::world::World;
 
 pub mod advances;
 mod background;

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ottla::protocol::records::batch::Batch;
-use ottla::types::cold::ColdCollect;
-use ottla::types::{Offset, TopicIdPartition};
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{Offset, TopicIdPartition};
+use ottla_protocol::records::batch::Batch;
 
 use super::objects::format::Manifest;
 use super::objects::{Key, Read, StoreReader};
@@ -134,7 +134,7 @@ impl StoredRecords {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::objects::tests::{ID, TestStore, batch};
+    use crate::objects::tests::{ID, TestStore, batch};
 
     fn records_of(store: &TestStore, start: i64) -> StoredRecords {
         StoredRecords::of(StoreReader(&store.objects), &[(ID, Offset(start))].into()).unwrap()

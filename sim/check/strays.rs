@@ -10,15 +10,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ottla::env::probe::Event;
-use ottla::metadata::image::MetadataImage;
-use ottla::metadata::topic::LeaderRecoveryState;
-use ottla::types::{Offset, TopicId, TopicIdPartition};
-
-use super::{Invariant, Violation};
-use crate::disk::volume::Volume;
-use crate::plan::{DATA_DIR, SECOND_DIR};
-use crate::world::{World, id_of, node_of};
+use ottla_base::env::probe::Event;
+use ottla_base::types::{Offset, TopicId, TopicIdPartition};
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::topic::LeaderRecoveryState;
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_plan::{DATA_DIR, SECOND_DIR};
+use ottla_sim_world::disk::volume::Volume;
+use ottla_sim_world::world::{World, id_of, node_of};
 
 /// For a search of the metadata log, on a sound disk and without a pause.
 const SEARCH_MAX: Duration = Duration::from_secs(1);

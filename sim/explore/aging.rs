@@ -14,13 +14,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ottla::coordinator::runtime::{
+use ottla_base::types::{Instant, Offset, ProducerId};
+use ottla_coordinator::runtime::{
     Context, InTransaction, Journal, Moment, Record, RequestId, Shard, StateMachine, WriteError,
 };
-use ottla::log::txn_marker::TxnMarker;
-use ottla::metadata::image::MetadataImage;
-use ottla::types::{Instant, Offset, ProducerId};
+use ottla_metadata::image::MetadataImage;
 use ottla_sim_world::prng::{Prng, Subsystem};
+use ottla_storage::log::txn_marker::TxnMarker;
 
 use super::log::{Walked, until_violation};
 use super::search::without_panic;

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ottla::coordinator::runtime::{
+use ottla_base::types::{Instant, Offset};
+use ottla_coordinator::runtime::{
     Context, Decided, InTransaction, Journal, Moment, Record, Shard, StateMachine, WriteError,
 };
-use ottla::log::txn_marker::TxnMarker;
-use ottla::types::{Instant, Offset};
+use ottla_storage::log::txn_marker::TxnMarker;
 
 use super::search::Fingerprint;
 

@@ -3,9 +3,9 @@
 //! The rules are one step of an induction: if the in-sync and the eligible replicas have all committed records
 //! before a change, they have them after it (KIP-966). Sets of brokers have a bit for each.
 
-use ottla::controller::partition_change::{Election, PartitionChangeBuilder, Target};
-use ottla::metadata::topic::{LeaderRecoveryState, PartitionRegistration};
-use ottla::types::{NodeId, TopicId};
+use ottla_base::types::{NodeId, TopicId};
+use ottla_controller::controller::partition_change::{Election, PartitionChangeBuilder, Target};
+use ottla_metadata::topic::{LeaderRecoveryState, PartitionRegistration};
 
 use super::search::{Fingerprint, World};
 

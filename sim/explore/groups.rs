@@ -8,40 +8,40 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
-use ottla::client::group::assignor::{
+use ottla_base::types::{NodeId, TopicId, Uuid};
+use ottla_client::client::group::assignor::{
     RANGE, decode_assignment, encode_assignment, encode_subscription,
 };
-use ottla::coordinator::group::assigned::membership::HeartbeatClient;
-use ottla::coordinator::group::assigned::settings::MembershipConfig;
-use ottla::coordinator::group::consumer::assignor::Assignor;
-use ottla::coordinator::group::consumer::settings::{ConsumerConfig, MigrationPolicy};
-use ottla::coordinator::group::join::Joiner;
-use ottla::coordinator::group::streams::settings::StreamsConfig;
-use ottla::coordinator::group::{GroupConfig, GroupContext, GroupResponse, GroupTimer, Groups};
-use ottla::coordinator::runtime::{RequestId, StateMachine};
-use ottla::metadata::image::MetadataImage;
-use ottla::metadata::map::CowMap;
-use ottla::metadata::topic::Topic;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::consumer_group_heartbeat_request::{
+use ottla_coordinator::group::assigned::membership::HeartbeatClient;
+use ottla_coordinator::group::assigned::settings::MembershipConfig;
+use ottla_coordinator::group::consumer::assignor::Assignor;
+use ottla_coordinator::group::consumer::settings::{ConsumerConfig, MigrationPolicy};
+use ottla_coordinator::group::join::Joiner;
+use ottla_coordinator::group::streams::settings::StreamsConfig;
+use ottla_coordinator::group::{GroupConfig, GroupContext, GroupResponse, GroupTimer, Groups};
+use ottla_coordinator::runtime::{RequestId, StateMachine};
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::map::CowMap;
+use ottla_metadata::topic::Topic;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::consumer_group_heartbeat_request::{
     ConsumerGroupHeartbeatRequest, TopicPartitions,
 };
-use ottla::protocol::messages::heartbeat_request::HeartbeatRequest;
-use ottla::protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
-use ottla::protocol::messages::leave_group_request::MemberIdentity;
-use ottla::protocol::messages::offset_commit_request::{
+use ottla_protocol::messages::heartbeat_request::HeartbeatRequest;
+use ottla_protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
+use ottla_protocol::messages::leave_group_request::MemberIdentity;
+use ottla_protocol::messages::offset_commit_request::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use ottla::protocol::messages::sync_group_request::{SyncGroupRequest, SyncGroupRequestAssignment};
-use ottla::protocol::wire::Text;
-use ottla::types::{NodeId, TopicId, Uuid};
-
-use super::coordinator::Coordinator;
-use super::search::{Fingerprint, World};
-use crate::invariants::Invariant::{
+use ottla_protocol::messages::sync_group_request::{SyncGroupRequest, SyncGroupRequestAssignment};
+use ottla_protocol::wire::Text;
+use ottla_sim_invariants::Invariant::{
     CommittedOffsetKept, CoordinatorMatchesLog, GroupTypeFollowsMembers, ServesOnceHealed,
     SingleOwner,
 };
+
+use super::coordinator::Coordinator;
+use super::search::{Fingerprint, World};
 
 scope! {
     pub struct Scope {

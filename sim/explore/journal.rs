@@ -13,14 +13,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ottla::directory::journal::frame::{BLOCK_BYTES, HEADER_BYTES, UncheckedFrame};
-use ottla::directory::journal::{MARKER, generation_of};
-use ottla::env::erased::DynEnv;
+use ottla_base::env::erased::DynEnv;
 use ottla_sim_world::disk::damage::FileDamage;
 use ottla_sim_world::disk::faults::Fault;
 use ottla_sim_world::disk::{NodeDisk, files_below};
 use ottla_sim_world::prng::{Prng, Subsystem};
 use ottla_sim_world::world::{Hardware, Running, World};
+use ottla_storage::directory::journal::frame::{BLOCK_BYTES, HEADER_BYTES, UncheckedFrame};
+use ottla_storage::directory::journal::{MARKER, generation_of};
 
 use super::log::{Walked, draw_kill, until_violation};
 use super::search::without_panic;

@@ -88,7 +88,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use ottla_sim_invariants as invariants;
+use ottla_sim_invariants::Kind;
 
 use self::elections::Elections;
 use self::groups::Group;
@@ -98,8 +98,6 @@ use self::replicas::Partition;
 use self::search::{Limits, Outcome, Violation, World, search};
 use self::store::TieredLog;
 use self::transactions::Cluster;
-use crate as explore;
-use crate::invariants::Kind;
 
 /// Sets of brokers are the bits of a byte. Few searches with larger numbers would end anyway.
 const SCOPE_NUMBER_MAX: u8 = 7;

@@ -27,7 +27,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use ottla::env::erased::DynEnv;
+use ottla_base::env::erased::DynEnv;
 use ottla_sim_world::disk::damage::{FileDamage, FileKind};
 use ottla_sim_world::disk::faults::Fault;
 use ottla_sim_world::disk::power_loss::SurvivingWrites;

@@ -7,25 +7,25 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ottla::coordinator::runtime::{
+use ottla_base::env::probe::ShareEvent;
+use ottla_base::types::{Instant, Offset, TopicId};
+use ottla_broker::queues::share_partitions::probes;
+use ottla_coordinator::delivery::acknowledgement::Acknowledgement;
+use ottla_coordinator::delivery::stored::{ACKNOWLEDGED, ARCHIVED, StoredState};
+use ottla_coordinator::delivery::window::acquire::{Acquired, Demand, LogBatch};
+use ottla_coordinator::delivery::window::{Rules, Window, WriteId};
+use ottla_coordinator::runtime::{
     InTransaction, Journal, Moment, Record, Shard, StateMachine, WriteError,
 };
-use ottla::coordinator::share::state::Epochs;
-use ottla::coordinator::share::{ShareContext, ShareKey, ShareStateConfig, ShareStates};
-use ottla::delivery::acknowledgement::Acknowledgement;
-use ottla::delivery::stored::{ACKNOWLEDGED, ARCHIVED, StoredState};
-use ottla::delivery::window::acquire::{Acquired, Demand, LogBatch};
-use ottla::delivery::window::{Rules, Window, WriteId};
-use ottla::env::probe::ShareEvent;
-use ottla::log::txn_marker::TxnMarker;
-use ottla::protocol::acknowledge::AcknowledgeType::{self, Accept, Reject, Release};
-use ottla::protocol::wire::Text;
-use ottla::queues::share_partitions::probes;
-use ottla::types::{Instant, Offset, TopicId};
+use ottla_coordinator::share::state::Epochs;
+use ottla_coordinator::share::{ShareContext, ShareKey, ShareStateConfig, ShareStates};
+use ottla_protocol::acknowledge::AcknowledgeType::{self, Accept, Reject, Release};
+use ottla_protocol::wire::Text;
+use ottla_sim_invariants::Violation;
+use ottla_sim_invariants::queues::QueueModel;
+use ottla_storage::log::txn_marker::TxnMarker;
 
 use super::search::{Fingerprint, World, add_faults_left};
-use crate::invariants::Violation;
-use crate::invariants::queues::QueueModel;
 
 scope! {
     pub struct Scope {

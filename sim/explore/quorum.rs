@@ -7,8 +7,8 @@
 use std::mem::discriminant;
 use std::rc::Rc;
 
-use ottla::quorum::raft::Role;
-use ottla::quorum::raft::messages::Request;
+use ottla_controller::quorum::raft::Role;
+use ottla_controller::quorum::raft::messages::Request;
 
 use self::fingerprint::{NAMINGS, add_entry, of_message, of_node};
 use self::node::{Action, Body, Entry, NODES, Node, Run, Value, key_of, node_of};

@@ -7,10 +7,10 @@
 
 use std::rc::Rc;
 
-use ottla::config::topic::TopicConfig;
-use ottla::metadata::topic::PartitionRegistration;
-use ottla::partition::replica::LeadershipError;
-use ottla::types::NodeId;
+use ottla_base::types::NodeId;
+use ottla_config::config::topic::TopicConfig;
+use ottla_metadata::topic::PartitionRegistration;
+use ottla_storage::partition::replica::LeadershipError;
 
 use self::broker::{Broker, Handled, Output};
 use self::controller::{Controller, place};

@@ -7,15 +7,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ottla::log::epochs::{EpochEntry, LeaderEpochs};
-use ottla::remote::block::Extent;
-use ottla::remote::deletion::{Deletions, KeptRevisions};
-use ottla::remote::format::{ObjectId, Stored};
-use ottla::remote::manifest::{Manifest, RemoteSegment};
-use ottla::remote::merge::MergeRules;
-use ottla::remote::reconcile::{LeaderLog, Reconciled, reconcile};
-use ottla::types::cold::ColdCollect;
-use ottla::types::{Instant, LeaderEpoch, Offset};
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{Instant, LeaderEpoch, Offset};
+use ottla_storage::log::epochs::{EpochEntry, LeaderEpochs};
+use ottla_storage::remote::block::Extent;
+use ottla_storage::remote::deletion::{Deletions, KeptRevisions};
+use ottla_storage::remote::format::{ObjectId, Stored};
+use ottla_storage::remote::manifest::{Manifest, RemoteSegment};
+use ottla_storage::remote::merge::MergeRules;
+use ottla_storage::remote::reconcile::{LeaderLog, Reconciled, reconcile};
 
 use super::search::{Fingerprint, World};
 

@@ -16,28 +16,30 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use ottla::coordinator::runtime::RequestId;
-use ottla::coordinator::transaction::end::EndTransaction;
-use ottla::coordinator::transaction::init::InitProducer;
-use ottla::coordinator::transaction::partitions::AddPartitions;
-use ottla::coordinator::transaction::state::{EPOCH_MAX, EPOCHS_RAISED_SINCE};
-use ottla::coordinator::transaction::{
+use ottla_base::types::{LeaderEpoch, ProducerId, ProducerIdAndEpoch, VerificationGuard};
+use ottla_coordinator::runtime::RequestId;
+use ottla_coordinator::transaction::end::EndTransaction;
+use ottla_coordinator::transaction::init::InitProducer;
+use ottla_coordinator::transaction::partitions::AddPartitions;
+use ottla_coordinator::transaction::state::{EPOCH_MAX, EPOCHS_RAISED_SINCE};
+use ottla_coordinator::transaction::{
     Refusal, TransactionConfig, TransactionContext, Transactions,
 };
-use ottla::log::producer_state::{AppendOrigin, EndTxnMarker, ProducerCheck, ProducerStates};
-use ottla::log::txn_marker::TxnMarker;
-use ottla::partition::produce::{Acks, AppendTerms};
-use ottla::partition::verification::Verifications;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::records::build::{self, BatchBuilder, BatchOptions, NewRecord};
-use ottla::protocol::wire::Text;
-use ottla::types::{LeaderEpoch, ProducerId, ProducerIdAndEpoch, VerificationGuard};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::records::build::{self, BatchBuilder, BatchOptions, NewRecord};
+use ottla_protocol::wire::Text;
+use ottla_sim_invariants::Invariant::{
+    self, EndDecidesOwnTransaction, NoDuplicates, TransactionsAtomic, TransactionsEnd,
+};
+use ottla_storage::log::producer_state::{
+    AppendOrigin, EndTxnMarker, ProducerCheck, ProducerStates,
+};
+use ottla_storage::log::txn_marker::TxnMarker;
+use ottla_storage::partition::produce::{Acks, AppendTerms};
+use ottla_storage::partition::verification::Verifications;
 
 use super::coordinator::Coordinator;
 use super::search::{Fingerprint, World};
-use crate::invariants::Invariant::{
-    self, EndDecidesOwnTransaction, NoDuplicates, TransactionsAtomic, TransactionsEnd,
-};
 
 scope! {
     pub struct Scope {

@@ -5,6 +5,8 @@ use std::ops::Range;
 use std::str::FromStr;
 use std::time::Instant;
 
+use ottla_sim_invariants::Kind;
+
 use super::Arguments;
 use super::groups::Group;
 use super::queue::Queue;
@@ -14,7 +16,6 @@ use super::search::World;
 use super::store::TieredLog;
 use super::transactions::Cluster;
 use super::walk::{Walks, walk_all};
-use crate::invariants::Kind;
 
 const QUORUM: &[&str] = &[
     "epochs=7,timeouts=7,writes=5,overtaking=1",

@@ -6,13 +6,13 @@
 
 use std::sync::Arc;
 
-use ottla::metadata::image::MetadataImage;
-use ottla::security::acl::{Acl, Operation, PatternType, Permission};
-use ottla::security::sasl::scram::Hash;
+use ottla_metadata::image::MetadataImage;
+use ottla_security::acl::{Acl, Operation, PatternType, Permission};
+use ottla_security::sasl::scram::Hash;
+use ottla_sim_plan::tenants::GUARDED_TOPIC;
 
 use super::Invariant::{AccessFollowsAcls, LoginFollowsCredentials};
 use super::Violation;
-use crate::plan::tenants::GUARDED_TOPIC;
 
 /// The images by which a broker can have decided, from the oldest.
 pub struct Candidates(pub Vec<Arc<MetadataImage>>);

@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ottla::types::TopicIdPartition;
-use ottla::types::cold::ColdCollect;
+use ottla_base::types::TopicIdPartition;
+use ottla_base::types::cold::ColdCollect;
 
 use super::{Invariant, Violation};
 
@@ -102,7 +102,7 @@ impl AssignmentChecker {
 
 #[cfg(test)]
 mod tests {
-    use ottla::types::TopicId;
+    use ottla_base::types::TopicId;
 
     use super::*;
 

@@ -102,7 +102,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use crate::history::{Entry, HistoryEvent, topic_name};
+use ottla_sim_world::history::{Entry, HistoryEvent, topic_name};
 
 /// A partition of an incarnation.
 pub type LogName<'a> = (&'a str, u32);

@@ -5,17 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use ottla::coordinator::group::Group;
-use ottla::coordinator::runtime::{Record, StateMachine};
-use ottla::coordinator::share::ShareKey;
-use ottla::log::txn_index;
-use ottla::metadata::image::MetadataImage;
-use ottla::protocol::messages::share_snapshot_key::ShareSnapshotKey;
-use ottla::protocol::records::batch::Batch;
-use ottla::protocol::wire::reader::Reader;
-use ottla::protocol::wire::{Message, Text};
-use ottla::types::cold::ColdCollect;
-use ottla::types::{Offset, TopicId, TopicIdPartition};
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{Offset, TopicId, TopicIdPartition};
+use ottla_coordinator::group::Group;
+use ottla_coordinator::runtime::{Record, StateMachine};
+use ottla_coordinator::share::ShareKey;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::messages::share_snapshot_key::ShareSnapshotKey;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::wire::reader::Reader;
+use ottla_protocol::wire::{Message, Text};
+use ottla_storage::log::txn_index;
 
 use super::{Invariant, Violation};
 
@@ -117,8 +117,8 @@ fn broken(evidence: String) -> Violation {
 
 #[cfg(test)]
 mod tests {
-    use ottla::coordinator::group::{Groups, record};
-    use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+    use ottla_coordinator::group::{Groups, record};
+    use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 
     use super::*;
 

@@ -6,21 +6,21 @@
 
 use std::collections::BTreeMap;
 
-use ottla::coordinator::group::assigned::change::Change;
-use ottla::coordinator::group::kind::GroupKind;
-use ottla::coordinator::group::offsets::CommittedOffset;
-use ottla::coordinator::group::record::{self as group_record, GroupRecord};
-use ottla::coordinator::group::{Group, Groups};
-use ottla::coordinator::transaction::record as transaction_record;
-use ottla::coordinator::transaction::state::{Transaction, TransactionState};
-use ottla::metadata::image::MetadataImage;
-use ottla::protocol::records::batch::Batch;
-use ottla::protocol::wire::Text;
-use ottla::types::Offset;
+use ottla_base::types::Offset;
+use ottla_coordinator::group::assigned::change::Change;
+use ottla_coordinator::group::kind::GroupKind;
+use ottla_coordinator::group::offsets::CommittedOffset;
+use ottla_coordinator::group::record::{self as group_record, GroupRecord};
+use ottla_coordinator::group::{Group, Groups};
+use ottla_coordinator::transaction::record as transaction_record;
+use ottla_coordinator::transaction::state::{Transaction, TransactionState};
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::wire::Text;
+use ottla_sim_plan::Plan;
 
 use super::coordinators::{name_of, records, replay_batch};
 use super::{Invariant, Violation};
-use crate::plan::Plan;
 
 type Verdict = Result<(), Violation>;
 
@@ -335,9 +335,9 @@ fn too_early(evidence: String) -> Verdict {
 
 #[cfg(test)]
 mod tests {
-    use ottla::coordinator::runtime::Record;
-    use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
-    use ottla::types::ProducerId;
+    use ottla_base::types::ProducerId;
+    use ottla_coordinator::runtime::Record;
+    use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 
     use super::*;
 

@@ -1,14 +1,14 @@
 //! The errors that a member of a group survives (`MembersSurvive`). Java's consumer hands any other to its
 //! application, which ends then. So a simulated member must not just try again.
 
-use ottla::client::CallError;
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::error::ErrorCode::{
+use ottla_client::client::CallError;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode::{
     self, CoordinatorLoadInProgress, CoordinatorNotAvailable, FencedMemberEpoch, IllegalGeneration,
     MemberIdRequired, NotCoordinator, RebalanceInProgress, StaleMemberEpoch, UnknownMemberId,
     UnknownTopicId, UnknownTopicOrPartition,
 };
-use ottla::protocol::wire::Text;
+use ottla_protocol::wire::Text;
 
 use super::{Invariant, Violation};
 

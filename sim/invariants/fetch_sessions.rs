@@ -5,12 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::fetch_request::FetchRequest;
-use ottla::protocol::messages::fetch_response::{FetchResponse, PartitionData};
-use ottla::protocol::wire::Records;
-use ottla::types::cold::ColdCollect;
-use ottla::types::{TopicId, TopicIdPartition};
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{TopicId, TopicIdPartition};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::fetch_request::FetchRequest;
+use ottla_protocol::messages::fetch_response::{FetchResponse, PartitionData};
+use ottla_protocol::wire::Records;
 
 use super::{Invariant, Violation};
 
@@ -135,8 +135,8 @@ fn broken(evidence: String) -> Result<(), Violation> {
 
 #[cfg(test)]
 mod tests {
-    use ottla::protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
-    use ottla::protocol::messages::fetch_response::FetchableTopicResponse;
+    use ottla_protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
+    use ottla_protocol::messages::fetch_response::FetchableTopicResponse;
 
     use super::*;
 

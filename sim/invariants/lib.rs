@@ -15,8 +15,6 @@
 use std::fmt;
 use std::str::FromStr;
 
-use ottla_sim_plan as plan;
-use ottla_sim_world::history;
 use serde::{Deserialize, Serialize};
 
 pub mod access;

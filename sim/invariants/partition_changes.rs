@@ -1,8 +1,8 @@
 //! The rules for one change of a partition in the metadata, for random runs and for `explore`.
 
-use ottla::metadata::image::MetadataImage;
-use ottla::metadata::topic::{LeaderRecoveryState, PartitionRegistration};
-use ottla::types::NodeId;
+use ottla_base::types::NodeId;
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::topic::{LeaderRecoveryState, PartitionRegistration};
 
 /// Who may lead, join the in-sync set, and be dropped. `image` has the change already.
 pub fn broken_rule(

@@ -7,16 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
-use ottla::env::probe::{ShareEvent, ShareState};
-use ottla::types::Instant;
-use ottla::types::cold::ColdCollect;
+use ottla_base::env::probe::{ShareEvent, ShareState};
+use ottla_base::types::Instant;
+use ottla_base::types::cold::ColdCollect;
+use ottla_sim_plan::queue::BACKOFF_MS_MAX;
 
 use super::Invariant::{
     AcknowledgementsAtomic, CompletedNeverDelivered, DeadLettersComplete, DeliveryCountsRise,
     NoRecordSkipped, OnlyReadableIsAcquired, RecordLockedOnce, RetriesWait, ShareStateKept,
 };
 use super::{Invariant, Violation};
-use crate::plan::queue::BACKOFF_MS_MAX;
 
 pub const GAP: i8 = 0;
 pub const ACCEPT: i8 = 1;

@@ -6,7 +6,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use ottla::types::Offset;
+use ottla_base::types::Offset;
 
 use super::Invariant::{QuotaLimitsRate, QuotaTakesNoMore};
 use super::Violation;

@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ottla::coordinator::group::streams::task::{Role, Task, TaskSet, task_set};
-use ottla::protocol::messages::streams_group_describe_response::{Assignment, DescribedGroup};
-use ottla::protocol::wire::Text;
-use ottla::types::cold::ColdFromIter;
+use ottla_base::types::cold::ColdFromIter;
+use ottla_coordinator::group::streams::task::{Role, Task, TaskSet, task_set};
+use ottla_protocol::messages::streams_group_describe_response::{Assignment, DescribedGroup};
+use ottla_protocol::wire::Text;
 
 use super::{Invariant, Violation};
 

@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use ottla::types::bound::{Bound, Branch, Work};
-use ottla::types::cold::ColdCollect;
+use ottla_base::types::bound::{Bound, Branch, Work};
+use ottla_base::types::cold::ColdCollect;
+use ottla_sim_world::prng::Prng;
+use ottla_sim_world::triggers::LONG_WORK;
 
 use super::Plan;
-use crate::prng::Prng;
-use crate::triggers::LONG_WORK;
 
 const WITH_SMALL_BOUNDS: f64 = 0.4;
 const WITH_SLOW_THREADS: f64 = 0.3;

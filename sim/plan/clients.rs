@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use ottla_sim_world::history::Expected;
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
 use super::fault::Fault;
-use crate::history::Expected;
 
 /// The defaults of a broker.
 const BATCH_BYTES_MAX: u32 = 1_048_588;

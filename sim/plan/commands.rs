@@ -1,9 +1,9 @@
 //! The commands with which an operator moves replicas during the faults, and asks about a stop.
 
+use ottla_sim_world::prng::Prng;
 use serde::{Deserialize, Serialize};
 
 use super::{Move, Plan, PlannedMove};
-use crate::prng::Prng;
 
 /// Of the plans that have moves, those in which commands make them.
 const WITH_COMMANDS: f64 = 0.5;

@@ -3,10 +3,10 @@
 
 use std::ops::Range;
 
+use ottla_sim_world::prng::Prng;
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
-use crate::prng::Prng;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ConsumerMemberPlan {

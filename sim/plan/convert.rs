@@ -43,12 +43,13 @@ fn rename(fields: &mut Map<String, Value>, from: &str, to: &str) {
 
 #[cfg(test)]
 mod tests {
+    use ottla_sim_world::disk::power_loss::SurvivingWrites;
+    use ottla_sim_world::triggers::Window;
+    use ottla_sim_world::world::Kill;
+
     use super::*;
-    use crate::disk::power_loss::SurvivingWrites;
-    use crate::plan::fault::Fault;
-    use crate::plan::{LastKill, Plan};
-    use crate::triggers::Window;
-    use crate::world::Kill;
+    use crate::fault::Fault;
+    use crate::{LastKill, Plan};
 
     #[test]
     fn unknown_fields_are_reported_and_change_nothing() {

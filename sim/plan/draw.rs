@@ -3,6 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ottla_base::types::cold::ColdCollect;
+use ottla_sim_world::disk::DiskLatency;
+use ottla_sim_world::net::link::Link;
+use ottla_sim_world::prng::{Prng, Subsystem};
+use ottla_sim_world::world::{Hardware, Kill};
+
 use self::clients::Swarm;
 use self::stories::{STORIES, STORY_MS, Story};
 use super::fault::{Class, Fault};
@@ -11,12 +17,7 @@ use super::{
     DATA_DIR, FORMAT, LOG_DIRS, LastKill, Move, NodePlan, NodeRole, Plan, PlannedMove, SECOND_DIR,
     VoterChange,
 };
-use crate::disk::DiskLatency;
-use crate::net::link::Link;
-use crate::plan::drills::DRILLS_PER_RUN;
-use crate::prng::{Prng, Subsystem};
-use crate::world::{Hardware, Kill};
-use ottla::types::cold::ColdCollect;
+use crate::drills::DRILLS_PER_RUN;
 
 mod addresses;
 mod age;

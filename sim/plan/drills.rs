@@ -1,9 +1,9 @@
 //! Which drills end a run. `sim/run/drills.rs` carries them out.
 
+use ottla_sim_world::prng::{Prng, Subsystem};
 use serde::{Deserialize, Serialize};
 
-use crate::plan::Plan;
-use crate::prng::{Prng, Subsystem};
+use crate::Plan;
 
 pub mod table;
 

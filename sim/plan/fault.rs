@@ -6,15 +6,14 @@
 
 use std::time::Duration;
 
+use ottla_sim_world::disk::damage::{FileDamage, FileKind};
+use ottla_sim_world::disk::device::StalledCalls;
+use ottla_sim_world::disk::faults::Fault as DiskFault;
+use ottla_sim_world::disk::power_loss::SurvivingWrites;
+use ottla_sim_world::prng::{Prng, Subsystem};
+use ottla_sim_world::triggers::Window;
+use ottla_sim_world::world::Kill;
 use serde::{Deserialize, Serialize};
-
-use crate::disk::damage::{FileDamage, FileKind};
-use crate::disk::device::StalledCalls;
-use crate::disk::faults::Fault as DiskFault;
-use crate::disk::power_loss::SurvivingWrites;
-use crate::prng::{Prng, Subsystem};
-use crate::triggers::Window;
-use crate::world::Kill;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PlannedFault {

@@ -1,11 +1,11 @@
 //! The features that only some plans have. `--with` asks for them, and a batch counts which met which.
 
 use clap::ValueEnum;
-use ottla::config::store::TIERED;
+use ottla_config::config::store::TIERED;
+use ottla_sim_world::prng::Prng;
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
-use crate::prng::Prng;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "snake_case")]

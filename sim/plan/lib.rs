@@ -10,7 +10,7 @@
 //! feature. Plans are kept for years, so a new field needs a default.
 //!
 //! Old plans remain valid when the format changes: a new field gets `#[serde(default)]` with a
-//! default that keeps the old behaviour. If this is impossible, `plan::FORMAT` is raised, and
+//! default that keeps the old behaviour. If this is impossible, `crate::FORMAT` is raised, and
 //! `plan/convert.rs` converts the previous format. Older plans are rejected. Unknown fields are
 //! ignored, and `--plan` warns of them.
 //!
@@ -99,9 +99,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ottla::controller::topics::check_name;
-use ottla::types::bound::Bound;
-use ottla_sim_world::{disk, fields, first_values, history, net, prng, triggers, world};
+use ottla_base::types::bound::Bound;
+use ottla_controller::controller::topics::check_name;
+use ottla_sim_world::disk::DiskLatency;
+use ottla_sim_world::disk::device::Device;
+use ottla_sim_world::fields::Watch;
+use ottla_sim_world::first_values::FirstValues;
+use ottla_sim_world::net::link::Link;
+use ottla_sim_world::world::{Hardware, Kill};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -113,13 +118,6 @@ use self::consumer_members::ConsumerMemberPlan;
 use self::fault::{Fault, PlannedFault};
 use self::tables::TablePlan;
 use self::tenants::{AccessChange, TenantPlan};
-use crate as plan;
-use crate::disk::DiskLatency;
-use crate::disk::device::Device;
-use crate::fields::Watch;
-use crate::first_values::FirstValues;
-use crate::net::link::Link;
-use crate::world::{Hardware, Kill};
 
 pub mod bounds;
 pub mod clients;

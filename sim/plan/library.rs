@@ -1,10 +1,10 @@
 //! An application that uses the library's own consumers, on a topic of its own. All of them finish their records at once.
 
+use ottla_sim_world::prng::Prng;
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
 use super::fault::Fault;
-use crate::prng::Prng;
 
 pub const TOPIC: &str = "tasks";
 pub const PARTITIONS: u32 = 3;

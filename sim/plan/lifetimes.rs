@@ -3,6 +3,7 @@
 //! The values are options of the brokers, and clients and checkers read them from there. They are
 //! drawn last, over the endless lifetimes that stories, drills and plans without a budget keep.
 
+use ottla_sim_world::prng::{Prng, Subsystem};
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
@@ -11,7 +12,6 @@ use super::consumer_members::{ConsumerMemberTurn, SESSION_MS};
 use super::draw::tiny::PACE;
 use super::fault::{Fault, PlannedFault};
 use super::streams::StreamsTurn;
-use crate::prng::{Prng, Subsystem};
 
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;

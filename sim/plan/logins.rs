@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use ottla_sim_world::prng::Prng;
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
 use super::tenants::Change;
-use crate::prng::Prng;
 
 /// Of the plans with tenants.
 const WITH_LOGINS: f64 = 0.6;

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
+use ottla_sim_world::world::Kill;
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
 use super::fault::Class;
-use crate::world::Kill;
 
 /// The topics have this option only if their tombstones may go within a run.
 pub const TOMBSTONE_TIME: &str = "delete.retention.ms";

@@ -1,10 +1,10 @@
 //! What an operator's tools do during the faults: probes, scrapes, searches, health checks and reloads.
 
+use ottla_sim_world::prng::Prng;
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
 use super::features::Feature;
-use crate::prng::Prng;
 
 pub const HTTP_PORT: u16 = 8092;
 const WITH_MONITOR: f64 = 0.35;

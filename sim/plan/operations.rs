@@ -1,11 +1,11 @@
 //! The commands that an operator runs during the faults. Those that move replicas are in `commands`.
 
 use clap::ValueEnum;
-use ottla::config::schemas;
+use ottla_config::config::schemas;
+use ottla_sim_world::prng::Prng;
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
-use crate::prng::Prng;
 
 /// The label of each operation begins with this.
 pub const LABEL: &str = "operator, ";

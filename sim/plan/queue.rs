@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use ottla_base::types::cold::{ColdCollect, ColdSort};
+use ottla_sim_world::prng::Prng;
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
@@ -10,8 +12,6 @@ use super::drills::Drill;
 use super::fault::Fault;
 use super::features::Feature;
 use super::library::LibraryPlan;
-use crate::prng::Prng;
-use ottla::types::cold::{ColdCollect, ColdSort};
 
 pub const TOPIC: &str = "jobs";
 pub const LETTERS_TOPIC: &str = "dlq.jobs";

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use ottla::api::authorization::Rule;
-use ottla::api::table::{APIS, Api};
-use ottla::security::acl::ResourceType::{Cluster, Group, Topic, TransactionalId};
-use ottla::security::acl::{Acl, Operation, PatternType, Permission, ResourceType};
+use ottla_broker::api::authorization::Rule;
+use ottla_broker::api::table::{APIS, Api};
+use ottla_security::acl::ResourceType::{Cluster, Group, Topic, TransactionalId};
+use ottla_security::acl::{Acl, Operation, PatternType, Permission, ResourceType};
 
 use super::Plan;
 use super::fault::Fault;

@@ -1,10 +1,10 @@
 //! The clients of the schema registry.
 
+use ottla_sim_world::prng::Prng;
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
 use super::features::Feature;
-use crate::prng::Prng;
 
 pub const REGISTRY_PORT: u16 = 8081;
 const WITH_SCHEMAS: f64 = 0.35;
@@ -31,8 +31,10 @@ impl Plan {
             pause_ms: prng.between(100..500),
         });
         let replicas = self.brokers().count().min(3);
-        self.options
-            .insert(ottla::config::schemas::REPLICATION_FACTOR.to_string(), replicas.to_string());
+        self.options.insert(
+            ottla_config::config::schemas::REPLICATION_FACTOR.to_string(),
+            replicas.to_string(),
+        );
     }
 
     pub fn schema_clients(&self) -> usize {

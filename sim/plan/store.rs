@@ -4,15 +4,15 @@ use std::ops::Range;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use ottla::config::store::TIERED;
+use ottla_config::config::store::TIERED;
+use ottla_sim_world::prng::{Prng, Subsystem};
+use ottla_sim_world::store::{StoreFault, StoreFaultKind};
 use serde::{Deserialize, Serialize};
 
 use super::drills::{Drill, Requirement};
 use super::features::Feature;
-use crate::plan::Plan;
-use crate::plan::clients::{AdminAction, AdminStep};
-use crate::prng::{Prng, Subsystem};
-use ottla_sim_world::store::{StoreFault, StoreFaultKind};
+use crate::Plan;
+use crate::clients::{AdminAction, AdminStep};
 
 pub const STORE_URL: &str = "s3://bucket/first";
 /// The label of each `RestoreForm` begins with this.

@@ -1,12 +1,12 @@
 //! A Kafka Streams application: a chain of subtopologies, its members, and what happens to its topics.
 
+use ottla_sim_world::prng::Prng;
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
 use super::consumer_members::SESSION_MS;
 use super::drills::Drill;
 use super::features::Feature;
-use crate::prng::Prng;
 
 const WITH_STREAMS: f64 = 0.3;
 pub const HEARTBEAT_MS: u64 = 500;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use ottla_sim_world::prng::Prng;
+use ottla_sim_world::triggers::Window;
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
 use super::features::Feature;
-use crate::prng::Prng;
-use crate::triggers::Window;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TablePlan {

@@ -2,31 +2,30 @@
 
 use std::time::Duration;
 
-use crate::plan::logins::{LoginPlan, NODE_USER, USERS};
-use crate::plan::monitor::HTTP_PORT;
-use crate::plan::schemas::REGISTRY_PORT;
-use crate::plan::store::STORE_URL;
-use crate::plan::tenants::LOGIN_PORT;
-use ottla::config::builder::{ConfigBuilder, ExpectedCluster, StartupConfig};
-use ottla::config::layers::{Layers, Origin};
-use ottla::config::quorum::InitialController;
-use ottla::env::Env;
-use ottla::env::erased::DynEnv;
-use ottla::remote::bucket::Bucket;
-use ottla::server::format::{self, FirstVoters};
-use ottla::server::gauges::Gauges;
-use ottla::server::monitor::Supervisor;
-use ottla::server::node;
-use ottla::server::recover_quorum::recover_quorum;
-use ottla::types::DirectoryId;
-use ottla::types::cold::ColdCollect;
+use ottla_base::env::Env;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::DirectoryId;
+use ottla_base::types::cold::ColdCollect;
+use ottla_config::config::builder::{ConfigBuilder, ExpectedCluster, StartupConfig};
+use ottla_config::config::layers::{Layers, Origin};
+use ottla_config::config::quorum::InitialController;
+use ottla_server::server::format::{self, FirstVoters};
+use ottla_server::server::gauges::Gauges;
+use ottla_server::server::monitor::Supervisor;
+use ottla_server::server::node;
+use ottla_server::server::recover_quorum::recover_quorum;
+use ottla_sim_plan::logins::{LoginPlan, NODE_USER, USERS};
+use ottla_sim_plan::monitor::HTTP_PORT;
+use ottla_sim_plan::schemas::REGISTRY_PORT;
+use ottla_sim_plan::store::STORE_URL;
+use ottla_sim_plan::tenants::LOGIN_PORT;
+use ottla_sim_plan::{CONTROLLER_PORT, DATA_DIR, NodeRole, Plan};
+use ottla_sim_workload::BROKER_PORT;
+use ottla_sim_workload::transact::transactional_id;
+use ottla_sim_world::env::SimEnv;
+use ottla_sim_world::net::address_of;
+use ottla_storage::remote::bucket::Bucket;
 use tokio::sync::mpsc;
-
-use crate::env::SimEnv;
-use crate::net::address_of;
-use crate::plan::{CONTROLLER_PORT, DATA_DIR, NodeRole, Plan};
-use crate::workload::BROKER_PORT;
-use crate::workload::transact::transactional_id;
 
 /// The id that all nodes of a cluster are formatted with.
 pub const CLUSTER_ID: &str = "simulated-cluster";
@@ -254,7 +253,7 @@ pub fn settings(plan: &Plan, host: usize) -> Result<StartupConfig, String> {
     set("object.store.merge.segments", "0");
     set("object.store.page.segments", "0");
     // A run waits until the store has no garbage.
-    set("object.store.quarantine.ms", &crate::plan::store::QUARANTINE.as_millis().to_string());
+    set("object.store.quarantine.ms", &ottla_sim_plan::store::QUARANTINE.as_millis().to_string());
     if !is_alone {
         let voter = |node| format!("{}@{}:{CONTROLLER_PORT}", node + 1, address_of(node));
         let server = |node| format!("{}:{CONTROLLER_PORT}", address_of(node));

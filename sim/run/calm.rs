@@ -7,15 +7,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::check::progress::{Party, ProgressChecker, Step};
-use crate::check::state::StateChecker;
-use crate::check::state::advances::ClusterWatch;
-use crate::invariants::Violation;
-use crate::plan::Plan;
-use crate::plan::fault::{Class, Fault};
-use crate::workload::calm::News;
-use crate::workload::{CALL_MS_MAX, Role, Workload};
-use crate::world::{Kill, World};
+use ottla_sim_check::progress::{Party, ProgressChecker, Step};
+use ottla_sim_check::state::StateChecker;
+use ottla_sim_check::state::advances::ClusterWatch;
+use ottla_sim_invariants::Violation;
+use ottla_sim_plan::Plan;
+use ottla_sim_plan::fault::{Class, Fault};
+use ottla_sim_workload::calm::News;
+use ottla_sim_workload::{CALL_MS_MAX, Role, Workload};
+use ottla_sim_world::world::{Kill, World};
 
 pub const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 

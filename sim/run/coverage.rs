@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::history::{Answer, Entry, HistoryEvent, Operation};
-use crate::plan::operations;
-use crate::plan::store::RestoreForm;
-use ottla::types::cold::ColdCollect;
+use ottla_base::types::cold::ColdCollect;
+use ottla_sim_plan::operations;
+use ottla_sim_plan::store::RestoreForm;
+use ottla_sim_world::history::{Answer, Entry, HistoryEvent, Operation};
 
 /// All that should come about in some run of a batch.
 const NAMES: [&str; 80] = [

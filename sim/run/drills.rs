@@ -23,39 +23,39 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ottla::client::{Client, ClientOptions};
-use ottla::env::erased::DynEnv;
-use ottla::metadata::topic::PartitionRegistration;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::alter_replica_log_dirs_request::{
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::TopicId;
+use ottla_client::client::{Client, ClientOptions};
+use ottla_metadata::topic::PartitionRegistration;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::alter_replica_log_dirs_request::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
 };
-use ottla::protocol::messages::create_topics_request::{
+use ottla_protocol::messages::create_topics_request::{
     CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
-use ottla::protocol::messages::produce_request::{
+use ottla_protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
-use ottla::protocol::messages::produce_response::PartitionProduceResponse;
-use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
-use ottla::protocol::wire::{Records, Request, Text};
-use ottla::types::TopicId;
+use ottla_protocol::messages::produce_response::PartitionProduceResponse;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+use ottla_protocol::wire::{Records, Request, Text};
+use ottla_sim_check::state::StateChecker;
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_plan::Plan;
+use ottla_sim_plan::drills::Drill;
+use ottla_sim_plan::drills::table::drill_table;
+use ottla_sim_plan::fault::ReplicatedLog;
+use ottla_sim_workload::BROKER_PORT;
+use ottla_sim_world::disk::DiskLatency;
+use ottla_sim_world::net::address_of;
+use ottla_sim_world::net::link::{Link, LinkFault};
+use ottla_sim_world::prng::{Prng, Subsystem};
+use ottla_sim_world::world::{World, id_of, node_of};
 
 use self::refusals::Target;
 use self::tally::Tally;
-use crate::check::state::StateChecker;
-use crate::disk::DiskLatency;
-use crate::invariants::{Invariant, Violation};
-use crate::net::address_of;
-use crate::net::link::{Link, LinkFault};
 use crate::operator::{Operator, Restart};
-use crate::plan::Plan;
-use crate::plan::drills::Drill;
-use crate::plan::drills::table::drill_table;
-use crate::plan::fault::ReplicatedLog;
-use crate::prng::{Prng, Subsystem};
-use crate::workload::BROKER_PORT;
-use crate::world::{World, id_of, node_of};
 
 /// Waits until the condition holds, and returns an error if that takes longer than so many milliseconds.
 macro_rules! within {

@@ -8,18 +8,18 @@ use std::cell::RefCell;
 use std::fmt::{self, Write};
 
 use ottla_base::logging::cause;
+use ottla_sim_check::budget::Budget;
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_plan::fault::{Class, Fault, Lasting};
+use ottla_sim_world::disk::faults::FailureReason;
+use ottla_sim_world::world::World;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::filter::{LevelFilter, filter_fn};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
-use crate::budget::Budget;
-use crate::disk::faults::FailureReason;
-use crate::invariants::{Invariant, Violation};
 use crate::nemesis::Nemesis;
-use crate::plan::fault::{Class, Fault, Lasting};
-use crate::world::World;
 
 /// What tells whether a line has a cause.
 pub struct Judge {

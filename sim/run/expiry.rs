@@ -3,17 +3,16 @@
 
 use std::time::Duration;
 
-use ottla::coordinator::{group, transaction};
-use ottla::env::probe::Event;
-use ottla::types::Offset;
-
-use crate::check::state::StateChecker;
-use crate::invariants::expiry::{self, Written};
-use crate::invariants::{Invariant, Violation};
-use crate::plan::Plan;
-use crate::plan::lifetimes::LEAP_MS_MAX;
-use crate::workload::Workload;
-use crate::world::{World, node_of};
+use ottla_base::env::probe::Event;
+use ottla_base::types::Offset;
+use ottla_coordinator::{group, transaction};
+use ottla_sim_check::state::StateChecker;
+use ottla_sim_invariants::expiry::{self, Written};
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_plan::Plan;
+use ottla_sim_plan::lifetimes::LEAP_MS_MAX;
+use ottla_sim_workload::Workload;
+use ottla_sim_world::world::{World, node_of};
 
 /// The longest session, a failover and a check fit into this several times.
 const EXPIRY_MAX: Duration = Duration::from_secs(60);

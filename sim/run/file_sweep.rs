@@ -24,25 +24,25 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use madsim::runtime::Runtime;
-use ottla::config::builder::{ConfigBuilder, ExpectedCluster};
-use ottla::config::layers::Origin;
-use ottla::env::erased::DynEnv;
-use ottla::protocol::records::batch::BatchHeader;
-use ottla::server::monitor::Supervisor;
-use ottla::server::node;
+use ottla_base::env::erased::DynEnv;
+use ottla_config::config::builder::{ConfigBuilder, ExpectedCluster};
+use ottla_config::config::layers::Origin;
+use ottla_protocol::records::batch::BatchHeader;
+use ottla_server::server::monitor::Supervisor;
+use ottla_server::server::node;
+use ottla_sim_plan::{CONTROLLER_PORT, DATA_DIR};
+use ottla_sim_workload::BROKER_PORT;
+use ottla_sim_world::disk::damage::{FileDamage, FileKind};
+use ottla_sim_world::disk::files_below;
+use ottla_sim_world::disk::power_loss::SurvivingWrites;
+use ottla_sim_world::disk::volume::Volume;
+use ottla_sim_world::env::SimEnv;
+use ottla_sim_world::net::address_of;
+use ottla_sim_world::net::link::Link;
+use ottla_sim_world::prng::{Prng, Subsystem};
+use ottla_sim_world::world::{Hardware, Kill, Running, World, client_program};
 
 use self::clients::{Answers, Clients};
-use crate::disk::damage::{FileDamage, FileKind};
-use crate::disk::files_below;
-use crate::disk::power_loss::SurvivingWrites;
-use crate::disk::volume::Volume;
-use crate::env::SimEnv;
-use crate::net::address_of;
-use crate::net::link::Link;
-use crate::plan::{CONTROLLER_PORT, DATA_DIR};
-use crate::prng::{Prng, Subsystem};
-use crate::workload::BROKER_PORT;
-use crate::world::{Hardware, Kill, Running, World, client_program};
 
 mod clients;
 

@@ -5,24 +5,23 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ottla::coordinator::runtime::partition_of;
-use ottla::coordinator::transaction;
-use ottla::env::probe::Event;
-use ottla::metadata::delta::MetadataDelta;
-use ottla::metadata::image::MetadataImage;
-use ottla::types::{LeaderEpoch, NodeId, Offset, TopicId, TopicIdPartition};
-
-use crate::budget::Budget;
-use crate::check::state::image::{View, segment_path, segments};
-use crate::check::state::{StateChecker, log_dir};
-use crate::disk::files_below;
-use crate::disk::image::Image;
-use crate::history::{HistoryEvent, incarnation};
-use crate::invariants::Violation;
-use crate::invariants::coordinators::ReplicaLog;
-use crate::plan::{DATA_DIR, SECOND_DIR};
-use crate::workload::{Harness, Workload};
-use crate::world::{World, id_of, node_of};
+use ottla_base::env::probe::Event;
+use ottla_base::types::{LeaderEpoch, NodeId, Offset, TopicId, TopicIdPartition};
+use ottla_coordinator::runtime::partition_of;
+use ottla_coordinator::transaction;
+use ottla_metadata::delta::MetadataDelta;
+use ottla_metadata::image::MetadataImage;
+use ottla_sim_check::budget::Budget;
+use ottla_sim_check::state::image::{View, segment_path, segments};
+use ottla_sim_check::state::{StateChecker, log_dir};
+use ottla_sim_invariants::Violation;
+use ottla_sim_invariants::coordinators::ReplicaLog;
+use ottla_sim_plan::{DATA_DIR, SECOND_DIR};
+use ottla_sim_workload::{Harness, Workload};
+use ottla_sim_world::disk::files_below;
+use ottla_sim_world::disk::image::Image;
+use ottla_sim_world::history::{HistoryEvent, incarnation};
+use ottla_sim_world::world::{World, id_of, node_of};
 
 pub struct SimHarness {
     pub world: World,

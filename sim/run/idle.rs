@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use ottla_sim_check::state::StateChecker;
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_plan::Plan;
+use ottla_sim_world::world::{Kill, World};
+
 use crate::broker;
-use crate::check::state::StateChecker;
 use crate::deadline::Deadline;
-use crate::invariants::{Invariant, Violation};
 use crate::nemesis::replace_unneeded_disk;
-use crate::plan::Plan;
-use crate::world::{Kill, World};
 
 /// A session ends, a checkpoint follows, then a compaction, then the removal of its files: a minute each.
 const BACKGROUND_WORK_MAX: Duration = Duration::from_secs(300);

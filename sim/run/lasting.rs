@@ -28,34 +28,34 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ottla::client::{CallError, Client, ClientOptions};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::env::erased::DynEnv;
-use ottla::metadata::topic::PartitionRegistration;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::alter_partition_reassignments_request::{
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::cold::{ColdCollect, ColdSort};
+use ottla_client::client::{CallError, Client, ClientOptions};
+use ottla_metadata::topic::PartitionRegistration;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::alter_partition_reassignments_request::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
-use ottla::protocol::messages::create_topics_request::{
+use ottla_protocol::messages::create_topics_request::{
     CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
-use ottla::protocol::messages::produce_request::{
+use ottla_protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
-use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
-use ottla::protocol::wire::{Records, Text};
-use ottla::types::cold::{ColdCollect, ColdSort};
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use ottla_protocol::wire::{Records, Text};
+use ottla_sim_check::state::StateChecker;
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_plan::fault::{Fault, Lasting, PlannedFault};
+use ottla_sim_plan::{CONTROLLER_PORT, Plan};
+use ottla_sim_workload::BROKER_PORT;
+use ottla_sim_world::net::address_of;
+use ottla_sim_world::net::link::LinkFault;
+use ottla_sim_world::world::{Kill, World, id_of, node_of};
 
-use crate::check::state::StateChecker;
-use crate::invariants::{Invariant, Violation};
 use crate::nemesis::Nemesis;
-use crate::net::address_of;
-use crate::net::link::LinkFault;
-use crate::plan::fault::{Fault, Lasting, PlannedFault};
-use crate::plan::{CONTROLLER_PORT, Plan};
-use crate::workload::BROKER_PORT;
-use crate::world::{Kill, World, id_of, node_of};
 
 mod corruption;
 mod deposed;

@@ -6,15 +6,14 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use ottla::server::gauges::Gauges;
-
-use crate::check::gauges::{Busy, Reading, Surroundings};
-use crate::disk::files_below;
-use crate::disk::volume::Volume;
-use crate::invariants::{Invariant, Violation};
-use crate::plan::operations::{Operation, PlannedOperation};
-use crate::plan::{DATA_DIR, LeakCheck, Plan, SECOND_DIR};
-use crate::world::World;
+use ottla_server::server::gauges::Gauges;
+use ottla_sim_check::gauges::{Busy, Reading, Surroundings};
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_plan::operations::{Operation, PlannedOperation};
+use ottla_sim_plan::{DATA_DIR, LeakCheck, Plan, SECOND_DIR};
+use ottla_sim_world::disk::files_below;
+use ottla_sim_world::disk::volume::Volume;
+use ottla_sim_world::world::World;
 
 /// A fetch or a commit may wait for half of this after its client has gone.
 const PROMPT_MAX: Duration = Duration::from_secs(60);

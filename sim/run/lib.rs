@@ -69,13 +69,6 @@
 
 #![cfg(madsim)]
 
-use ottla_sim_check as check;
-use ottla_sim_check::budget;
-use ottla_sim_invariants as invariants;
-use ottla_sim_plan as plan;
-use ottla_sim_workload as workload;
-use ottla_sim_world::{disk, env, fields, history, net, prng, store, trace, triggers, world};
-
 mod broker;
 mod calm;
 mod coverage;

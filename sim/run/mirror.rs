@@ -8,20 +8,20 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use ottla::admin::mirror::run::Mirror;
-use ottla::client::{Client, ClientOptions};
-use ottla::env::erased::DynEnv;
-use ottla::protocol::api::ApiKey;
+use ottla_admin::mirror::run::Mirror;
+use ottla_base::env::erased::DynEnv;
+use ottla_client::client::{Client, ClientOptions};
+use ottla_protocol::api::ApiKey;
+use ottla_sim_check::mirror::MirrorChecker;
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_plan::mirror::{Harm, HostFault, MirrorPlan, Side};
+use ottla_sim_plan::{BROKER_PORT, Plan};
+use ottla_sim_world::fields::tap::next_frame;
+use ottla_sim_world::net::link::LinkFault;
+use ottla_sim_world::net::{Watcher, host_of};
+use ottla_sim_world::world::{Hardware, Kill, Running, World};
 
 use crate::broker;
-use crate::check::mirror::MirrorChecker;
-use crate::fields::tap::next_frame;
-use crate::invariants::{Invariant, Violation};
-use crate::net::link::LinkFault;
-use crate::net::{Watcher, host_of};
-use crate::plan::mirror::{Harm, HostFault, MirrorPlan, Side};
-use crate::plan::{BROKER_PORT, Plan};
-use crate::world::{Hardware, Kill, Running, World};
 
 mod commands;
 mod ending;

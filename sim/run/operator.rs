@@ -12,21 +12,20 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ottla::directory::reserve::FILE_PREFIX;
-use ottla::env::probe::Event;
-use ottla::metadata::image::MetadataImage;
-use ottla::types::{TopicId, TopicIdPartition};
+use ottla_base::env::probe::Event;
+use ottla_base::types::{TopicId, TopicIdPartition};
+use ottla_metadata::image::MetadataImage;
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_plan::fault::{PlannedFault, Repair};
+use ottla_sim_plan::{DATA_DIR, Plan, SECOND_DIR};
+use ottla_sim_world::disk::faults::FailureReason;
+use ottla_sim_world::disk::power_loss::SurvivingWrites;
+use ottla_sim_world::disk::volume::Volume;
+use ottla_sim_world::prng::Prng;
+use ottla_sim_world::world::{Kill, World, id_of};
+use ottla_storage::directory::reserve::FILE_PREFIX;
 
-use crate::disk::faults::FailureReason;
-use crate::disk::power_loss::SurvivingWrites;
-use crate::disk::volume::Volume;
-use crate::invariants::{Invariant, Violation};
 use crate::leaks::NodeGauges;
-use crate::plan::Plan;
-use crate::plan::fault::{PlannedFault, Repair};
-use crate::plan::{DATA_DIR, SECOND_DIR};
-use crate::prng::Prng;
-use crate::world::{Kill, World, id_of};
 
 /// What Kafka leaves in a log directory, too.
 const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";

@@ -5,24 +5,24 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ottla::chaos::fault::{Fault, draw_sampled};
-use ottla::chaos::history::Event;
-use ottla::chaos::ids::Ids;
-use ottla::chaos::proxy::Proxy;
-use ottla::chaos::relay::{Relay, Route};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::env::erased::DynEnv;
-use ottla::env::net::Net;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::net::Net;
+use ottla_chaos::fault::{Fault, draw_sampled};
+use ottla_chaos::history::Event;
+use ottla_chaos::ids::Ids;
+use ottla_chaos::proxy::Proxy;
+use ottla_chaos::relay::{Relay, Route};
+use ottla_sim_plan::{BROKER_PORT, Plan};
+use ottla_sim_workload::{Role, Workload};
+use ottla_sim_world::history::HistoryEvent;
+use ottla_sim_world::net::address_of;
+use ottla_sim_world::net::network::{Detour, FIRST_PROXY_PORT};
+use ottla_sim_world::prng::{Prng, Subsystem};
+use ottla_sim_world::world::{Hardware, World, client_program, id_of};
 
-use crate::history::HistoryEvent;
-use crate::net::address_of;
-use crate::net::network::{Detour, FIRST_PROXY_PORT};
-use crate::plan::{BROKER_PORT, Plan};
-use crate::prng::{Prng, Subsystem};
 use crate::traffic::Traffic;
-use crate::workload::{self, Role, Workload};
-use crate::world::{Hardware, World, client_program, id_of};
 
 const NAME: &str = "proxy";
 const ARMED_MAX: usize = 6;
@@ -42,7 +42,7 @@ pub fn start(world: &World, plan: &Plan, workload: &Arc<Workload>, hardware: &Ha
     world.start(host);
 
     let detour = Detour { proxy: host, nodes: plan.nodes.len(), port: BROKER_PORT };
-    for role in workload::roles(plan).into_iter().filter(is_application) {
+    for role in ottla_sim_workload::roles(plan).into_iter().filter(is_application) {
         world.network.set_detour(world.find(&role.to_string()).expect("it was added"), detour);
     }
 }

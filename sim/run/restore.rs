@@ -6,33 +6,33 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use ottla::env::disk::Disk;
-use ottla::env::erased::DynEnv;
-use ottla::remote::bucket::{Bucket, RemoteError};
-use ottla::remote::format::point_key;
-use ottla::remote::point::RestorePoint;
-use ottla::remote::point_reader::{PointReader, StoredLog};
-use ottla::server::format::FirstVoters;
-use ottla::server::restore::layout::RestoreOptions;
-use ottla::types::cold::{ColdCollect, ColdFromIter};
+use ottla_base::env::Env;
+use ottla_base::env::disk::Disk;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::cold::{ColdCollect, ColdFromIter};
+use ottla_server::server::format::FirstVoters;
+use ottla_server::server::restore::layout::RestoreOptions;
+use ottla_sim_check::budget::Budget;
+use ottla_sim_check::history;
+use ottla_sim_check::state::StateChecker;
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_plan::clients::TransactorPlan;
+use ottla_sim_plan::store::RestorePlan;
+use ottla_sim_plan::{DATA_DIR, NodePlan, NodeRole, Plan};
+use ottla_sim_workload::{Role, Workload};
+use ottla_sim_world::env::SimEnv;
+use ottla_sim_world::history::Entry;
+use ottla_sim_world::net::link::Link;
+use ottla_sim_world::store::Objects;
+use ottla_sim_world::world::{Kill, Program, Running, World, client_program, id_of};
+use ottla_storage::remote::bucket::{Bucket, RemoteError};
+use ottla_storage::remote::format::point_key;
+use ottla_storage::remote::point::RestorePoint;
+use ottla_storage::remote::point_reader::{PointReader, StoredLog};
 
 use self::old_disks::snapshot::Snapshot;
 use crate::broker::{self, source};
-use crate::budget::Budget;
-use crate::check::history;
-use crate::check::state::StateChecker;
-use crate::env::SimEnv;
 use crate::harness::SimHarness;
-use crate::history::Entry;
-use crate::invariants::{Invariant, Violation};
-use crate::net::link::Link;
-use crate::plan::clients::TransactorPlan;
-use crate::plan::store::RestorePlan;
-use crate::plan::{DATA_DIR, NodePlan, NodeRole, Plan};
-use crate::store::Objects;
-use crate::workload::{self, Role, Workload};
-use crate::world::{Kill, Program, Running, World, client_program, id_of};
-use ottla::env::Env;
 
 mod committed;
 mod forms;
@@ -323,7 +323,7 @@ impl SecondCluster {
         };
 
         let start = broker::settings(&self.plan, node)?;
-        let restored = ottla::server::restore::restore(
+        let restored = ottla_server::server::restore::restore(
             &reader,
             (&start, &FirstVoters::Configured),
             &options,
@@ -447,7 +447,7 @@ async fn run_clients(
             world,
             plan,
             &role.to_string(),
-            client_program(move |env| workload::run_client(env, workload.clone(), role)),
+            client_program(move |env| ottla_sim_workload::run_client(env, workload.clone(), role)),
         )
         .await?;
     }

@@ -10,46 +10,38 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use madsim::runtime::Runtime;
-use ottla::types::TopicId;
-use ottla::types::cold::ColdCollect;
+use ottla_base::types::TopicId;
+use ottla_base::types::cold::ColdCollect;
+use ottla_sim_check::budget::Budget;
+use ottla_sim_check::damage;
+use ottla_sim_check::history::{self, Conditions, Summary};
+use ottla_sim_check::last_copy::LastCopyChecker;
+use ottla_sim_check::mirror::MirrorChecker;
+use ottla_sim_check::state::StateChecker;
+use ottla_sim_invariants::{Invariant, Kind, Violation};
+use ottla_sim_plan::fault::{Class, Fault, PlannedFault};
+use ottla_sim_plan::{DATA_DIR, LastKill, Plan, SECOND_DIR, bounds, library, queue};
+use ottla_sim_workload::transact::copies;
+use ottla_sim_workload::{Role, Workload};
+use ottla_sim_world::disk::{NodeDisk, files_below};
+use ottla_sim_world::fields::{Fields, Seen};
+use ottla_sim_world::history::{Entry, HistoryEvent};
+use ottla_sim_world::prng::{Prng, Subsystem};
+use ottla_sim_world::trace;
+use ottla_sim_world::world::{Hardware, Kill, Running, World, client_program};
 use serde::{Deserialize, Serialize};
 
 use self::failure::{
     VACUOUS, excuse_in_gate, failure, panic_failure, record_first_panic, violation_failure,
 };
 use self::hooks::Observers;
-use crate::broker;
-use crate::budget::Budget;
-use crate::check::damage;
-use crate::check::history::{self, Conditions, Summary};
-use crate::check::last_copy::LastCopyChecker;
-use crate::check::mirror::MirrorChecker;
-use crate::check::state::StateChecker;
-use crate::coverage;
 use crate::deadline::Deadline;
-use crate::disk::{NodeDisk, files_below};
-use crate::drills;
 use crate::drills::tally::Tally;
-use crate::invariants::{Invariant, Kind, Violation};
-
-use crate::error_lines;
-use crate::expiry;
-use crate::fields::{Fields, Seen};
-use crate::history::{Entry, HistoryEvent};
-use crate::idle;
 use crate::lasting::{self, Scene};
 use crate::nemesis::Nemesis;
 use crate::operator::{Operator, Restart};
-use crate::plan::fault::{Class, Fault, PlannedFault};
-use crate::plan::{DATA_DIR, LastKill, Plan, SECOND_DIR, bounds, library, queue};
-use crate::prng::{Prng, Subsystem};
-use crate::proxy;
-use crate::restore;
-use crate::trace;
 use crate::traffic::Traffic;
-use crate::workload::transact::copies;
-use crate::workload::{self, Role, Workload};
-use crate::world::{Hardware, Kill, Running, World, client_program};
+use crate::{broker, coverage, drills, error_lines, expiry, idle, proxy, restore};
 
 mod calm_stretch;
 mod damaged_objects;
@@ -459,7 +451,7 @@ async fn recover(
     let has_groups = has_groups && workload.plan.streams.is_none();
     let has_transactions = transactors.is_empty()
         || (checker.has_topic(TRANSACTION_TOPIC) && checker.has_topic(&copies(&workload.plan)));
-    let of_queue = [queue::TOPIC, GROUP_TOPIC, TRANSACTION_TOPIC, ottla::coordinator::share::TOPIC];
+    let of_queue = [queue::TOPIC, GROUP_TOPIC, TRANSACTION_TOPIC, ottla_coordinator::share::TOPIC];
     let has_queue =
         workload.plan.queue.is_none() || of_queue.iter().all(|it| checker.has_topic(it));
     let has_library = workload.plan.library().is_none() || checker.has_topic(library::TOPIC);
@@ -587,7 +579,7 @@ fn start_nodes(world: &World, plan: &Arc<Plan>, observers: &Observers, nemesis: 
         world.watch_connections(node, traffic.watchers(world.disk(node).triggers().clone()));
         world.start(node);
     }
-    for role in workload::roles(plan) {
+    for role in ottla_sim_workload::roles(plan) {
         start_client(world, workload, role);
     }
     if plan.has_proxy && plan.suits_proxy() {
@@ -598,7 +590,8 @@ fn start_nodes(world: &World, plan: &Arc<Plan>, observers: &Observers, nemesis: 
 fn start_client(world: &World, workload: &Arc<Workload>, role: Role) {
     workload.on_start(role);
     let workload = workload.clone();
-    let playing = client_program(move |env| workload::run_client(env, workload.clone(), role));
+    let playing =
+        client_program(move |env| ottla_sim_workload::run_client(env, workload.clone(), role));
     let node = world.add_node(&role.to_string(), &client_hardware(), playing);
     world.start(node);
 }

@@ -6,20 +6,20 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use ottla::api::table::Api;
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::records::crc;
+use ottla_broker::api::table::Api;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::records::crc;
+use ottla_sim_check::error_codes;
+use ottla_sim_check::last_copy::LastCopyChecker;
+use ottla_sim_check::messages::CLIENT_ID_AT;
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_world::fields::tap::next_frame;
+use ottla_sim_world::net::{SharedWatcher, Watcher, Watchers, host_of};
+use ottla_sim_world::triggers::{Triggers, Window};
 
-use crate::check::error_codes;
-use crate::check::last_copy::LastCopyChecker;
-use crate::check::messages::CLIENT_ID_AT;
-use crate::fields::tap::next_frame;
-use crate::invariants::{Invariant, Violation};
 use crate::nemesis::Nemesis;
 use crate::nemesis::copies::Received;
 use crate::nemesis::echo::{Condition, Echo};
-use crate::net::{SharedWatcher, Watcher, Watchers, host_of};
-use crate::triggers::{Triggers, Window};
 
 /// Requests that change something. Others are repeated all the time.
 const CHANGES: [ApiKey; 22] = [
@@ -231,11 +231,11 @@ fn parse(frame: &[u8]) -> Option<Request> {
 
 #[cfg(test)]
 mod tests {
-    use ottla::protocol::error::ErrorCode;
-    use ottla::protocol::frame::{encode_request, encode_response};
-    use ottla::protocol::messages::end_txn_request::EndTxnRequest;
-    use ottla::protocol::messages::end_txn_response::EndTxnResponse;
-    use ottla::protocol::wire::writer::Writer;
+    use ottla_protocol::error::ErrorCode;
+    use ottla_protocol::frame::{encode_request, encode_response};
+    use ottla_protocol::messages::end_txn_request::EndTxnRequest;
+    use ottla_protocol::messages::end_txn_response::EndTxnResponse;
+    use ottla_protocol::wire::writer::Writer;
 
     use super::*;
 

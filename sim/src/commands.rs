@@ -8,7 +8,7 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use ottla::types::cold::ColdSort;
+use ottla_base::types::cold::ColdSort;
 
 pub mod artifacts;
 pub mod batch;

@@ -5,13 +5,8 @@
 //! run in the browser, and `mutants` tests the simulator with planted bugs.
 
 #[cfg(madsim)]
-use {
-    ottla_sim_check as check, ottla_sim_explore as explore, ottla_sim_invariants as invariants,
-    ottla_sim_plan as plan,
-    ottla_sim_run::{drills, error_lines, file_sweep, run},
-    ottla_sim_workload as workload,
-    ottla_sim_world::{disk, fields, history, net, prng, trace, triggers},
-};
+use ottla_sim_run::{drills, error_lines, file_sweep, run};
+use ottla_sim_world::{disk, fields, history, net, prng, trace, triggers};
 
 #[cfg(madsim)]
 mod cli;

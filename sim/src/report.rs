@@ -5,19 +5,18 @@
 
 use std::collections::BTreeMap;
 
+use ottla_base::types::cold::ColdCollect;
 use serde::Serialize;
 
 use self::names::TopicNames;
 use crate::drills::tally::Tally;
-use crate::history;
 use crate::invariants::Kind;
 use crate::plan::Plan;
 use crate::plan::clients::TopicPlan;
 use crate::plan::fault::Class;
 use crate::plan::store::StorePlan;
 use crate::run::Report;
-use crate::{trace, workload};
-use ottla::types::cold::ColdCollect;
+use crate::{history, trace, workload};
 
 pub mod clients;
 pub mod events;
@@ -306,8 +305,8 @@ pub fn thousands(value: u64) -> String {
 mod tests {
     use std::time::Duration;
 
-    use ottla::env::probe::Event;
-    use ottla::types::{Offset, TopicId};
+    use ottla_base::env::probe::Event;
+    use ottla_base::types::{Offset, TopicId};
     use serde_json::Value;
 
     use super::*;

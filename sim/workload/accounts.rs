@@ -5,28 +5,28 @@
 
 use std::sync::atomic::Ordering;
 
-use ottla::admin::Admin;
-use ottla::client::security::ClientSecurity;
-use ottla::client::{CallError, Client, check_error_code};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::messages::alter_client_quotas_request::{
+use ottla_admin::Admin;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_client::client::security::ClientSecurity;
+use ottla_client::client::{CallError, Client, check_error_code};
+use ottla_protocol::messages::alter_client_quotas_request::{
     AlterClientQuotasRequest, EntityData, EntryData, OpData,
 };
-use ottla::protocol::messages::create_acls_request::{AclCreation, CreateAclsRequest};
-use ottla::protocol::wire::Text;
-use ottla::security::acl::Operation::{
+use ottla_protocol::messages::create_acls_request::{AclCreation, CreateAclsRequest};
+use ottla_protocol::wire::Text;
+use ottla_security::acl::Operation::{
     self, Alter, AlterConfigs, Create, Delete, Describe, Read, Write,
 };
-use ottla::security::acl::ResourceType::{self, Cluster, Group, Topic, TransactionalId};
-use ottla::security::acl::{PatternType, Permission};
+use ottla_security::acl::ResourceType::{self, Cluster, Group, Topic, TransactionalId};
+use ottla_security::acl::{PatternType, Permission};
+use ottla_sim_plan::logins::{LoginPlan, QuotaLevel};
+use ottla_sim_plan::queue;
+use ottla_sim_plan::rights::DeniedUser;
+use ottla_sim_plan::tenants::GUARDED_TOPIC;
+use ottla_sim_world::history::HistoryEvent;
 
 use super::{RETRY, Role, Workload};
-use crate::history::HistoryEvent;
-use crate::plan::logins::{LoginPlan, QuotaLevel};
-use crate::plan::queue;
-use crate::plan::rights::DeniedUser;
-use crate::plan::tenants::GUARDED_TOPIC;
 
 /// If a fault keeps the rights from a broker for longer, the clients of this run do not log in.
 const LOOKS_MAX: usize = 30;
@@ -100,7 +100,7 @@ pub async fn create<E: Env>(client: &mut Client<E>, workload: &Workload, name: &
 
     let of_denied =
         Vec::from_iter(workload.plan.denied_users().values().flat_map(DeniedUser::acls));
-    while ottla::admin::acls::create(&Admin::new(client), &of_denied).await.is_err() {
+    while ottla_admin::acls::create(&Admin::new(client), &of_denied).await.is_err() {
         env.clock().sleep(RETRY).await;
     }
 

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use ottla::client::fetch::{EARLIEST, LATEST};
-use ottla::client::{CallError, Client, Topic};
-use ottla::env::Env;
-use ottla::protocol::error::ErrorCode;
-use ottla::types::{Offset, TopicId};
+use ottla_base::env::Env;
+use ottla_base::types::{Offset, TopicId};
+use ottla_client::client::fetch::{EARLIEST, LATEST};
+use ottla_client::client::{CallError, Client, Topic};
+use ottla_protocol::error::ErrorCode;
+use ottla_sim_plan::clients::{AdminAction, AdminStep};
+use ottla_sim_world::history::{Answer, HistoryEvent, Operation, incarnation};
 
 use super::{SeenTopics, Workload, topic_label};
-use crate::history::{Answer, HistoryEvent, Operation, incarnation};
-use crate::plan::clients::{AdminAction, AdminStep};
 
 pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, index: usize) {
     workload.wait_for_topics(env).await;

@@ -6,36 +6,34 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ottla::client::Client;
-use ottla::coordinator::group::consumer::assignor::Assignor;
-use ottla::coordinator::group::kind::GroupKind;
-use ottla::coordinator::group::{self, Groups};
-use ottla::coordinator::share::{self, ShareKey, ShareStates};
-use ottla::coordinator::transaction::{self, Transactions};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::consumer_group_describe_request::ConsumerGroupDescribeRequest;
-use ottla::protocol::messages::describe_groups_request::DescribeGroupsRequest;
-use ottla::protocol::messages::describe_transactions_request::DescribeTransactionsRequest;
-use ottla::protocol::messages::offset_fetch_request::{
-    OffsetFetchRequest, OffsetFetchRequestGroup,
-};
-use ottla::protocol::messages::read_share_group_state_summary_request::{
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{NodeId, Offset, TopicIdPartition};
+use ottla_client::client::Client;
+use ottla_coordinator::group::consumer::assignor::Assignor;
+use ottla_coordinator::group::kind::GroupKind;
+use ottla_coordinator::group::{self, Groups};
+use ottla_coordinator::share::{self, ShareKey, ShareStates};
+use ottla_coordinator::transaction::{self, Transactions};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::consumer_group_describe_request::ConsumerGroupDescribeRequest;
+use ottla_protocol::messages::describe_groups_request::DescribeGroupsRequest;
+use ottla_protocol::messages::describe_transactions_request::DescribeTransactionsRequest;
+use ottla_protocol::messages::offset_fetch_request::{OffsetFetchRequest, OffsetFetchRequestGroup};
+use ottla_protocol::messages::read_share_group_state_summary_request::{
     PartitionData, ReadShareGroupStateSummaryRequest, ReadStateSummaryData,
 };
-use ottla::protocol::messages::share_group_describe_request::ShareGroupDescribeRequest;
-use ottla::protocol::messages::streams_group_describe_request::StreamsGroupDescribeRequest;
-use ottla::protocol::messages::streams_group_describe_response::DescribedGroup;
-use ottla::protocol::wire::{Request, Text};
-use ottla::types::cold::ColdCollect;
-use ottla::types::{NodeId, Offset, TopicIdPartition};
+use ottla_protocol::messages::share_group_describe_request::ShareGroupDescribeRequest;
+use ottla_protocol::messages::streams_group_describe_request::StreamsGroupDescribeRequest;
+use ottla_protocol::messages::streams_group_describe_response::DescribedGroup;
+use ottla_protocol::wire::{Request, Text};
+use ottla_sim_invariants::Violation;
+use ottla_sim_invariants::cases::Rule;
+use ottla_sim_invariants::coordinators::{CommittedOffsets, ReplicaLog, compare};
+use ottla_sim_world::prng::{Prng, Subsystem};
 
 use super::Workload;
-use crate::invariants::Violation;
-use crate::invariants::cases::Rule;
-use crate::invariants::coordinators::{CommittedOffsets, ReplicaLog, compare};
-use crate::prng::{Prng, Subsystem};
 
 pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str) {
     workload.wait_for_topics(env).await;

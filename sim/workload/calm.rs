@@ -8,10 +8,10 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use ottla::client::CallError;
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::types::{Offset, TopicIdPartition};
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::{Offset, TopicIdPartition};
+use ottla_client::client::CallError;
 use tokio::sync::watch;
 
 use super::Workload;

@@ -7,24 +7,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ottla::client::group::Committer;
-use ottla::client::{CallError, Client, Topic, check_error_code};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::delete_groups_request::DeleteGroupsRequest;
-use ottla::protocol::messages::offset_delete_request::{
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::Offset;
+use ottla_client::client::group::Committer;
+use ottla_client::client::{CallError, Client, Topic, check_error_code};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::delete_groups_request::DeleteGroupsRequest;
+use ottla_protocol::messages::offset_delete_request::{
     OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
 };
-use ottla::protocol::wire::Text;
-use ottla::types::Offset;
+use ottla_protocol::wire::Text;
+use ottla_sim_invariants::causes::Standing;
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_plan::clients::{CommitterAction, CommitterStep};
+use ottla_sim_world::history::HistoryEvent;
 
 use self::transaction::Transaction;
 use super::{RETRY, Workload};
-use crate::history::HistoryEvent;
-use crate::invariants::causes::Standing;
-use crate::invariants::{Invariant, Violation};
-use crate::plan::clients::{CommitterAction, CommitterStep};
 
 mod transaction;
 

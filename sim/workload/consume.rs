@@ -6,32 +6,32 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ottla::client::consumer::READ_COMMITTED;
-use ottla::client::fetch::{
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{NodeId, Offset, TopicId};
+use ottla_client::client::consumer::READ_COMMITTED;
+use ottla_client::client::fetch::{
     EARLIEST, FetchOptions, FetchTarget, Fetched, FetchedPartition, LATEST, OffsetAndTimestamp,
     fetched_partitions,
 };
-use ottla::client::fetch_session::FetchSession;
-use ottla::client::{CallError, Client, Topic, check_error_code};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::list_offsets_request::{
+use ottla_client::client::fetch_session::FetchSession;
+use ottla_client::client::{CallError, Client, Topic, check_error_code};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
-use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
-use ottla::protocol::records::batch::Batch;
-use ottla::protocol::wire::Text;
-use ottla::types::cold::ColdCollect;
-use ottla::types::{NodeId, Offset, TopicId};
+use ottla_protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::wire::Text;
+use ottla_sim_invariants::{Invariant, fetch_sessions};
+use ottla_sim_plan::clients::{ConsumerPlan, Seek};
+use ottla_sim_world::history::HistoryEvent;
 
 use super::calm::ReadingGoal;
 use super::model::is_calm;
 use super::record::{RecordHashes, hash_records};
 use super::{SeenTopics, Workload, topic_label};
-use crate::history::HistoryEvent;
-use crate::invariants::{Invariant, fetch_sessions};
-use crate::plan::clients::{ConsumerPlan, Seek};
 
 /// Between looks at the topics: they may grow, or be others.
 const REFRESH_NANOS: u64 = 5_000_000_000;

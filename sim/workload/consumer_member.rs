@@ -5,30 +5,30 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ottla::client::{CallError, Client, Topic, check_error_code};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::consumer_group_heartbeat_request::{
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{NodeId, TopicIdPartition};
+use ottla_client::client::{CallError, Client, Topic, check_error_code};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::consumer_group_heartbeat_request::{
     ConsumerGroupHeartbeatRequest, TopicPartitions,
 };
-use ottla::protocol::messages::offset_commit_request::{
+use ottla_protocol::messages::offset_commit_request::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use ottla::protocol::wire::{Request, Text};
-use ottla::types::cold::ColdCollect;
-use ottla::types::{NodeId, TopicIdPartition};
+use ottla_protocol::wire::{Request, Text};
+use ottla_sim_invariants::cases::Rule;
+use ottla_sim_invariants::causes::Standing;
+use ottla_sim_invariants::fatal_errors::{self, Instance, MemberKind};
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_plan::consumer_members::{ConsumerMemberPlan, ConsumerMemberTurn};
+use ottla_sim_world::history::HistoryEvent;
 
 use super::calm::News;
 use super::group_member::GroupMember;
 use super::{RETRY, Workload};
-use crate::history::HistoryEvent;
-use crate::invariants::cases::Rule;
-use crate::invariants::causes::Standing;
-use crate::invariants::fatal_errors::{self, Instance, MemberKind};
-use crate::invariants::{Invariant, Violation};
-use crate::plan::consumer_members::{ConsumerMemberPlan, ConsumerMemberTurn};
 
 mod classic;
 mod described;

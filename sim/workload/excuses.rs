@@ -2,17 +2,17 @@
 
 use std::sync::MutexGuard;
 
-use ottla::coordinator::group;
-use ottla::coordinator::runtime::partition_of;
-use ottla::protocol::error::ErrorCode;
-use ottla::types::NodeId;
+use ottla_base::types::NodeId;
+use ottla_coordinator::group;
+use ottla_coordinator::runtime::partition_of;
+use ottla_protocol::error::ErrorCode;
+use ottla_sim_invariants::Violation;
+use ottla_sim_invariants::cases::{Cases, Rule};
+use ottla_sim_invariants::causes::{Causes, LogName, Standing};
+use ottla_sim_invariants::fatal_errors::Instance;
+use ottla_sim_world::history::{Entry, HistoryEvent};
 
 use super::Workload;
-use crate::history::{Entry, HistoryEvent};
-use crate::invariants::Violation;
-use crate::invariants::cases::{Cases, Rule};
-use crate::invariants::causes::{Causes, LogName, Standing};
-use crate::invariants::fatal_errors::Instance;
 
 #[derive(Default)]
 pub struct Excuses {

@@ -4,10 +4,11 @@
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
+use ottla_sim_invariants::Violation;
+use ottla_sim_invariants::expiry::{Expiries, Written};
+use ottla_sim_invariants::groups::Known;
+
 use super::{Workload, committer, inspect, member, operator, reuse};
-use crate::invariants::Violation;
-use crate::invariants::expiry::{Expiries, Written};
-use crate::invariants::groups::Known;
 
 impl Workload {
     pub fn expiries(&self) -> MutexGuard<'_, Expiries> {

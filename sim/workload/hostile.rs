@@ -5,22 +5,22 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ottla::client::CallError;
-use ottla::client::fetch::{FetchOptions, FetchTarget};
-use ottla::client::fetch_session::request_without_session;
-use ottla::env::clock::Clock;
-use ottla::env::net::{Conn, Net};
-use ottla::env::{Env, ReaderOf, WriterOf};
-use ottla::protocol::frame::encode_request;
-use ottla::protocol::wire::writer::Writer;
-use ottla::protocol::wire::{Request, Text};
-use ottla::types::LeaderEpoch;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::net::{Conn, Net};
+use ottla_base::env::{Env, ReaderOf, WriterOf};
+use ottla_base::types::LeaderEpoch;
+use ottla_client::client::CallError;
+use ottla_client::client::fetch::{FetchOptions, FetchTarget};
+use ottla_client::client::fetch_session::request_without_session;
+use ottla_protocol::frame::encode_request;
+use ottla_protocol::wire::writer::Writer;
+use ottla_protocol::wire::{Request, Text};
+use ottla_sim_plan::clients::{PeerBehavior, PeerConnection};
+use ottla_sim_world::history::HistoryEvent;
+use ottla_sim_world::prng::{Prng, Subsystem};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
 use super::Workload;
-use crate::history::HistoryEvent;
-use crate::plan::clients::{PeerBehavior, PeerConnection};
-use crate::prng::{Prng, Subsystem};
 
 /// For connecting, and for a broker to answer or to close.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -201,7 +201,7 @@ fn fetch_frame(workload: &Workload, options: &FetchOptions) -> io::Result<Bytes>
     let mut wanted = vec![];
     for topic in &workload.plan.topics {
         for partition in 0..topic.partitions {
-            let (name, topic_id) = (topic.name.clone(), ottla::types::TopicId::ZERO);
+            let (name, topic_id) = (topic.name.clone(), ottla_base::types::TopicId::ZERO);
             wanted.push(FetchTarget {
                 name,
                 topic_id,

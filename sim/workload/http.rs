@@ -3,13 +3,12 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::env::net::{Conn, Net};
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::net::{Conn, Net};
+use ottla_sim_plan::monitor::HTTP_PORT;
+use ottla_sim_world::net::address_of;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-use crate::net::address_of;
-use crate::plan::monitor::HTTP_PORT;
 
 const TIME_LIMIT: Duration = Duration::from_secs(3);
 

@@ -5,38 +5,37 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::time::Duration;
 
-use ottla::api::table::APIS;
-use ottla::client::{CallError, Client, ClientOptions};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::metadata::image::ConfigResource;
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::describe_cluster_request::DescribeClusterRequest;
-use ottla::protocol::messages::describe_log_dirs_request::{
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{DirectoryId, NodeId, TopicId};
+use ottla_broker::api::table::APIS;
+use ottla_client::client::{CallError, Client, ClientOptions};
+use ottla_metadata::image::ConfigResource;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_cluster_request::DescribeClusterRequest;
+use ottla_protocol::messages::describe_log_dirs_request::{
     DescribableLogDirTopic, DescribeLogDirsRequest,
 };
-use ottla::protocol::messages::describe_quorum_request::{
+use ottla_protocol::messages::describe_quorum_request::{
     DescribeQuorumRequest, PartitionData, TopicData,
 };
-use ottla::protocol::messages::describe_quorum_response::ReplicaState;
-use ottla::protocol::messages::describe_topic_partitions_request::{
+use ottla_protocol::messages::describe_quorum_response::ReplicaState;
+use ottla_protocol::messages::describe_topic_partitions_request::{
     Cursor, DescribeTopicPartitionsRequest, TopicRequest,
 };
-use ottla::protocol::messages::find_coordinator_request::FindCoordinatorRequest;
-use ottla::protocol::messages::list_config_resources_request::ListConfigResourcesRequest;
-use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
-use ottla::protocol::messages::metadata_response::{MetadataResponse, MetadataResponseTopic};
-use ottla::protocol::wire::Text;
-use ottla::types::cold::ColdCollect;
-use ottla::types::{DirectoryId, NodeId, TopicId};
+use ottla_protocol::messages::find_coordinator_request::FindCoordinatorRequest;
+use ottla_protocol::messages::list_config_resources_request::ListConfigResourcesRequest;
+use ottla_protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
+use ottla_protocol::messages::metadata_response::{MetadataResponse, MetadataResponseTopic};
+use ottla_protocol::wire::Text;
+use ottla_sim_invariants::Invariant::DescriptionsMatchCluster;
+use ottla_sim_plan::{CONTROLLER_PORT, DATA_DIR, SECOND_DIR, library, queue};
+use ottla_sim_world::net::address_of;
+use ottla_sim_world::prng::{Prng, Subsystem};
 
 use super::{BROKER_PORT, Workload};
-use crate::invariants::Invariant::DescriptionsMatchCluster;
-use crate::net::address_of;
-use crate::plan::{CONTROLLER_PORT, DATA_DIR, SECOND_DIR};
-use crate::plan::{library, queue};
-use crate::prng::{Prng, Subsystem};
 
 mod changes;
 mod consumer_group;

@@ -1,18 +1,18 @@
 //! The last reader: every partition that there is, from end to end, for the record, when all is
 //! over.
 
-use ottla::client::fetch::{EARLIEST, FetchOptions, FetchTarget, LATEST};
-use ottla::client::{CallError, Client, Topic};
-use ottla::config::store::TIERED;
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::error::ErrorCode;
-use ottla::types::Offset;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::Offset;
+use ottla_client::client::fetch::{EARLIEST, FetchOptions, FetchTarget, LATEST};
+use ottla_client::client::{CallError, Client, Topic};
+use ottla_config::config::store::TIERED;
+use ottla_protocol::error::ErrorCode;
+use ottla_sim_plan::Plan;
+use ottla_sim_world::history::HistoryEvent;
 
 use super::consume::{Position, record_fetched, record_out_of_range, record_position};
 use super::{RETRY, SeenTopics, Workload, topic_label, transact};
-use crate::history::HistoryEvent;
-use crate::plan::Plan;
 
 /// An answer must fit through the narrowest link before its client gives up.
 const FETCH: FetchOptions = FetchOptions { wait_ms_max: 100, bytes_min: 1, bytes_max: 64 << 10 };

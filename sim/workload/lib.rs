@@ -87,28 +87,25 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use ottla::client::security::ClientSecurity;
-use ottla::client::{CallError, Client, ClientOptions, Topic};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::env::erased::DynEnv;
-use ottla::metadata::image::MetadataImage;
-use ottla::types::{LeaderEpoch, NodeId, Offset, TopicId, TopicIdPartition};
-use ottla_sim_invariants as invariants;
-use ottla_sim_plan as plan;
-use ottla_sim_world::{first_values, history, net, prng, world};
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::{LeaderEpoch, NodeId, Offset, TopicId, TopicIdPartition};
+use ottla_client::client::security::ClientSecurity;
+use ottla_client::client::{CallError, Client, ClientOptions, Topic};
+use ottla_metadata::image::MetadataImage;
+use ottla_sim_invariants::assignments::AssignmentChecker;
+use ottla_sim_invariants::coordinators::ReplicaLog;
+use ottla_sim_invariants::expiry::Expiries;
+use ottla_sim_invariants::fetch_sessions::LogStarts;
+use ottla_sim_invariants::groups::GroupChecker;
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_plan::Plan;
+use ottla_sim_plan::tenants::LOGIN_PORT;
+use ottla_sim_world::history::{Entry, History, HistoryEvent, incarnation};
+use ottla_sim_world::prng;
 
 use self::transact::read::Visibility;
-use crate as workload;
-use crate::history::{Entry, History, HistoryEvent, incarnation};
-use crate::invariants::assignments::AssignmentChecker;
-use crate::invariants::coordinators::ReplicaLog;
-use crate::invariants::expiry::Expiries;
-use crate::invariants::fetch_sessions::LogStarts;
-use crate::invariants::groups::GroupChecker;
-use crate::invariants::{Invariant, Violation};
-use crate::plan::Plan;
-use crate::plan::tenants::LOGIN_PORT;
 
 mod accounts;
 mod admin;
@@ -145,7 +142,7 @@ mod tenant;
 pub mod transact;
 pub mod voters;
 
-pub const BROKER_PORT: u16 = crate::plan::BROKER_PORT;
+pub const BROKER_PORT: u16 = ottla_sim_plan::BROKER_PORT;
 
 /// How long a client waits for an answer.
 pub const CALL_MS_MAX: u64 = 5_000;

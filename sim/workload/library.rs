@@ -7,19 +7,19 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ottla::client::fetch::FetchOptions;
-use ottla::client::{CallError, Client};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::env::erased::DynEnv;
-use ottla::types::Offset;
-use ottla::types::cold::ColdCollect;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::Offset;
+use ottla_base::types::cold::ColdCollect;
+use ottla_client::client::fetch::FetchOptions;
+use ottla_client::client::{CallError, Client};
+use ottla_sim_invariants::Invariant::{HealthyWorkDone, LibraryReadsAll, RedrivenOnce};
+use ottla_sim_plan::library::{LibraryPlan, PARTITIONS, ReaderKind, SHARE_GROUPS, TOPIC};
+use ottla_sim_world::history::HistoryEvent;
 
 use super::queue::requests::Group;
 use super::{RETRY, Workload};
-use crate::history::HistoryEvent;
-use crate::invariants::Invariant::{HealthyWorkDone, LibraryReadsAll, RedrivenOnce};
-use crate::plan::library::{LibraryPlan, PARTITIONS, ReaderKind, SHARE_GROUPS, TOPIC};
 
 mod operator;
 mod readers;

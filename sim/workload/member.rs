@@ -4,31 +4,30 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use ottla::client::{CallError, Client};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::find_coordinator_request::FindCoordinatorRequest;
-use ottla::protocol::messages::join_group_request::JoinGroupRequestProtocol;
-use ottla::protocol::messages::offset_commit_request::{
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::{NodeId, TopicId};
+use ottla_client::client::{CallError, Client};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::find_coordinator_request::FindCoordinatorRequest;
+use ottla_protocol::messages::join_group_request::JoinGroupRequestProtocol;
+use ottla_protocol::messages::offset_commit_request::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use ottla::protocol::messages::offset_fetch_request::{
+use ottla_protocol::messages::offset_fetch_request::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics,
 };
-use ottla::protocol::messages::sync_group_request::SyncGroupRequestAssignment;
-use ottla::protocol::wire::{Request, Text};
-use ottla::types::{NodeId, TopicId};
+use ottla_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
+use ottla_protocol::wire::{Request, Text};
+use ottla_sim_invariants::Violation;
+use ottla_sim_invariants::causes::Standing;
+use ottla_sim_invariants::fatal_errors::{self, Instance, MemberKind};
+use ottla_sim_plan::clients::{Interruption, MemberPlan};
 
 use super::calm::{News, PACE};
 use super::group_member::GroupMember;
 use super::{RETRY, Workload};
-use crate::invariants::Violation;
-use crate::invariants::causes::Standing;
-use crate::invariants::fatal_errors::{self, Instance, MemberKind};
-use crate::plan::clients::{Interruption, MemberPlan};
 
 pub const GROUP: &str = "members";
 

@@ -3,26 +3,26 @@
 
 use std::time::Duration;
 
-use ottla::client::connection::Connection;
-use ottla::client::{CallError, Client, Topic, check_error_code};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::describe_groups_request::DescribeGroupsRequest;
-use ottla::protocol::messages::describe_log_dirs_request::DescribeLogDirsRequest;
-use ottla::protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
-use ottla::protocol::messages::init_producer_id_request::InitProducerIdRequest;
-use ottla::protocol::wire::Records;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_client::client::connection::Connection;
+use ottla_client::client::{CallError, Client, Topic, check_error_code};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_groups_request::DescribeGroupsRequest;
+use ottla_protocol::messages::describe_log_dirs_request::DescribeLogDirsRequest;
+use ottla_protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
+use ottla_protocol::messages::init_producer_id_request::InitProducerIdRequest;
+use ottla_protocol::wire::Records;
+use ottla_sim_invariants::cases::Rule;
+use ottla_sim_invariants::quotas::{Charge, Ledger, Mute};
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_plan::logins::MeteredRequest;
+use ottla_sim_plan::tenants::GUARDED_TOPIC;
+use ottla_sim_world::history::HistoryEvent;
+use ottla_sim_world::world::node_of;
 
 use super::tenant::produce_request;
 use super::{CALL_MS_MAX, RETRY, Workload};
-use crate::history::HistoryEvent;
-use crate::invariants::cases::Rule;
-use crate::invariants::quotas::{Charge, Ledger, Mute};
-use crate::invariants::{Invariant, Violation};
-use crate::plan::logins::MeteredRequest;
-use crate::plan::tenants::GUARDED_TOPIC;
-use crate::world::node_of;
 
 const VALUE: [u8; 1000] = [7; 1000];
 /// What a request or a response has beside its records.

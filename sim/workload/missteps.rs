@@ -6,15 +6,15 @@
 
 use std::io;
 
-use ottla::client::{CallError, Client};
-use ottla::env::Env;
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::records::crc;
-use ottla::protocol::wire::Request;
-use ottla::types::NodeId;
+use ottla_base::env::Env;
+use ottla_base::types::NodeId;
+use ottla_client::client::{CallError, Client};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::records::crc;
+use ottla_protocol::wire::Request;
+use ottla_sim_world::prng::{Prng, Subsystem};
 
 use super::Workload;
-use crate::prng::{Prng, Subsystem};
 
 /// The number of the streams that missteps are drawn from.
 const STREAM: u64 = 340;

@@ -7,10 +7,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::wire::Text;
-use ottla::types::TopicId;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::TopicId;
+use ottla_protocol::wire::Text;
+use ottla_sim_invariants::Invariant;
+use ottla_sim_plan::Plan;
+use ottla_sim_plan::clients::{ModelAction, ModelStep, RecordShape};
+use ottla_sim_world::history::HistoryEvent;
+use ottla_sim_world::net::link::Link;
+use ottla_sim_world::prng::{Prng, Subsystem};
 
 use self::call::{Caller, Failure};
 use self::log::Log;
@@ -18,12 +24,6 @@ use self::session::Session;
 use self::write::Sequences;
 use super::record::RecordWriter;
 use super::{RETRY, Workload};
-use crate::history::HistoryEvent;
-use crate::invariants::Invariant;
-use crate::net::link::Link;
-use crate::plan::Plan;
-use crate::plan::clients::{ModelAction, ModelStep, RecordShape};
-use crate::prng::{Prng, Subsystem};
 
 mod batch;
 mod call;

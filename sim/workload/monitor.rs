@@ -5,28 +5,28 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ottla::admin::Admin;
-use ottla::admin::health::Health;
-use ottla::admin::survey::Survey;
-use ottla::client::{CallError, Client, ClientOptions, Topic, check_error_code};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::produce_request::{
+use ottla_admin::Admin;
+use ottla_admin::health::Health;
+use ottla_admin::survey::Survey;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::cold::{ColdCollect, ColdSort};
+use ottla_client::client::{CallError, Client, ClientOptions, Topic, check_error_code};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
-use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
-use ottla::protocol::wire::{Records, Text};
-use ottla::types::cold::{ColdCollect, ColdSort};
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use ottla_protocol::wire::{Records, Text};
+use ottla_sim_invariants::Invariant;
+use ottla_sim_invariants::cases::Rule;
+use ottla_sim_world::net::address_of;
+use ottla_sim_world::prng::{Prng, Subsystem};
+use ottla_sim_world::world::id_of;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{BROKER_PORT, RETRY, Workload, http, topic_label};
-use crate::invariants::Invariant;
-use crate::invariants::cases::Rule;
-use crate::net::address_of;
-use crate::prng::{Prng, Subsystem};
-use crate::world::id_of;
 
 const PARTITIONS: u32 = 3;
 const CALL_MS_MAX: u64 = 2000;

@@ -4,28 +4,28 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ottla::client::{CallError, Client, check_error_code};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::alter_partition_reassignments_request::{
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::cold::ColdCollect;
+use ottla_client::client::{CallError, Client, check_error_code};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::alter_partition_reassignments_request::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
-use ottla::protocol::messages::alter_replica_log_dirs_request::{
+use ottla_protocol::messages::alter_replica_log_dirs_request::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
 };
-use ottla::protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
-use ottla::protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
-use ottla::protocol::messages::list_partition_reassignments_response::OngoingPartitionReassignment;
-use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
-use ottla::protocol::wire::Text;
-use ottla::types::cold::ColdCollect;
+use ottla_protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
+use ottla_protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
+use ottla_protocol::messages::list_partition_reassignments_response::OngoingPartitionReassignment;
+use ottla_protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
+use ottla_protocol::wire::Text;
+use ottla_sim_invariants::Invariant::DescriptionsMatchCluster;
+use ottla_sim_plan::{DATA_DIR, Move, PlannedMove, SECOND_DIR};
+use ottla_sim_world::world::id_of;
 
 use super::transact::{copies, originals};
 use super::{Role, Workload};
-use crate::invariants::Invariant::DescriptionsMatchCluster;
-use crate::plan::{DATA_DIR, Move, PlannedMove, SECOND_DIR};
-use crate::world::id_of;
 
 mod can_stop;
 mod commands;

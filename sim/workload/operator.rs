@@ -18,20 +18,20 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ottla::admin::topics::{Creation, NewTopic};
-use ottla::admin::{Admin, Error, Limits};
-use ottla::client::Client;
-use ottla::client::shared::SharedClient;
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::env::erased::{Boxed, DynEnv};
-use ottla::metadata::image::MetadataImage;
-use ottla::protocol::error::ErrorCode;
+use ottla_admin::topics::{Creation, NewTopic};
+use ottla_admin::{Admin, Error, Limits};
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::{Boxed, DynEnv};
+use ottla_client::client::Client;
+use ottla_client::client::shared::SharedClient;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::error::ErrorCode;
+use ottla_sim_invariants::Invariant::DescriptionsMatchCluster;
+use ottla_sim_plan::operations::{Operation, PlannedOperation};
+use ottla_sim_world::history::HistoryEvent;
 
 use super::{RETRY, Workload};
-use crate::history::HistoryEvent;
-use crate::invariants::Invariant::DescriptionsMatchCluster;
-use crate::plan::operations::{Operation, PlannedOperation};
 
 mod coordinators;
 mod metadata;

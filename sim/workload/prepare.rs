@@ -2,14 +2,14 @@
 
 use std::sync::atomic::Ordering;
 
-use ottla::client::CallError;
-use ottla::config::replicas::FULL_FACTOR;
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::error::ErrorCode;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_client::client::CallError;
+use ottla_config::config::replicas::FULL_FACTOR;
+use ottla_protocol::error::ErrorCode;
+use ottla_sim_world::history::Operation;
 
 use super::{RETRY, Workload, accounts, admin};
-use crate::history::Operation;
 
 pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str) {
     let mut client = workload.client(env, name);

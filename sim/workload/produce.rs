@@ -3,22 +3,22 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use ottla::client::producer::batch::{Outcome, ProducerBatch};
-use ottla::client::producer::{Producer, ProducerOptions};
-use ottla::client::{CallError, Topic};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::records::build::NewRecord;
-use ottla::protocol::records::compression::{Codec, Compression};
-use ottla::types::{ProducerId, TopicId};
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::{ProducerId, TopicId};
+use ottla_client::client::producer::batch::{Outcome, ProducerBatch};
+use ottla_client::client::producer::{Producer, ProducerOptions};
+use ottla_client::client::{CallError, Topic};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::records::build::NewRecord;
+use ottla_protocol::records::compression::{Codec, Compression};
+use ottla_sim_invariants::Invariant;
+use ottla_sim_plan::clients::{Burst, ProducerPlan};
+use ottla_sim_world::history::{HistoryEvent, Sequence};
 
 use super::calm::{News, PACE};
 use super::record::{RecordWriter, hash_new_record};
 use super::{RETRY, SeenTopics, Workload, topic_label};
-use crate::history::{HistoryEvent, Sequence};
-use crate::invariants::Invariant;
-use crate::plan::clients::{Burst, ProducerPlan};
 
 /// Once healed, a batch must find its fate within this.
 const DELIVERY_MS_MAX: u64 = 60_000;

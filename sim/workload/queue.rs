@@ -5,27 +5,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ottla::client::fetch::{EARLIEST, FetchOptions, LATEST};
-use ottla::client::{CallError, Client, Topic, check_error_code};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::env::probe::Event;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::records::record::Record;
-use ottla::types::cold::{ColdCollect, ColdFromIter};
-use ottla::types::{Offset, TopicIdPartition};
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::probe::Event;
+use ottla_base::types::cold::{ColdCollect, ColdFromIter};
+use ottla_base::types::{Offset, TopicIdPartition};
+use ottla_client::client::fetch::{EARLIEST, FetchOptions, LATEST};
+use ottla_client::client::{CallError, Client, Topic, check_error_code};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::records::record::Record;
+use ottla_sim_invariants::queues::QueueModel;
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_plan::library::SHARE_GROUPS;
+use ottla_sim_plan::queue::{
+    BACKOFF_MS_MAX, GROUP, LETTERS_TOPIC, LOCK_MS, QueuePlan, QueueStep, TOPIC,
+};
+use ottla_sim_world::history::HistoryEvent;
 
 use self::requests::Group;
 use self::writer::Writer;
 use super::calm::{News, PACE};
 use super::{RETRY, Workload};
-use crate::history::HistoryEvent;
-use crate::invariants::queues::QueueModel;
-use crate::invariants::{Invariant, Violation};
-use crate::plan::library::SHARE_GROUPS;
-use crate::plan::queue::{
-    BACKOFF_MS_MAX, GROUP, LETTERS_TOPIC, LOCK_MS, QueuePlan, QueueStep, TOPIC,
-};
 
 pub mod requests;
 pub(super) mod worker;

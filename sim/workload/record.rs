@@ -1,14 +1,13 @@
 //! Records that say whose they are, which, and of when, so that one look tells where they belong.
 
 use bytes::Bytes;
-use ottla::protocol::records::batch::Batch;
-use ottla::protocol::records::build::NewRecord;
-use ottla::protocol::records::record::Header;
-use ottla::types::Offset;
-
-use crate::history::hash_record;
-use crate::plan::clients::RecordShape;
-use crate::prng::{Prng, Subsystem};
+use ottla_base::types::Offset;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::build::NewRecord;
+use ottla_protocol::records::record::Header;
+use ottla_sim_plan::clients::RecordShape;
+use ottla_sim_world::history::hash_record;
+use ottla_sim_world::prng::{Prng, Subsystem};
 
 const DECOMPRESSED_BYTES_MAX: usize = 16 << 20;
 
@@ -121,7 +120,7 @@ fn stated_ms(value: Option<&Bytes>, headers: &[Header]) -> Option<i64> {
 
 #[cfg(test)]
 mod tests {
-    use ottla::protocol::records::build::{BatchBuilder, BatchOptions};
+    use ottla_protocol::records::build::{BatchBuilder, BatchOptions};
 
     use super::*;
 

@@ -7,19 +7,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ottla::client::group::Committer;
-use ottla::client::{CallError, Client, Topic, check_error_code};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::delete_groups_request::DeleteGroupsRequest;
-use ottla::protocol::wire::{Request, Text};
-use ottla::types::{Offset, ProducerIdAndEpoch, TopicId};
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::{Offset, ProducerIdAndEpoch, TopicId};
+use ottla_client::client::group::Committer;
+use ottla_client::client::{CallError, Client, Topic, check_error_code};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::delete_groups_request::DeleteGroupsRequest;
+use ottla_protocol::wire::{Request, Text};
+use ottla_sim_invariants::causes::Standing;
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_world::prng::{Prng, Subsystem};
 
 use super::{RETRY, Workload};
-use crate::invariants::causes::Standing;
-use crate::invariants::{Invariant, Violation};
-use crate::prng::{Prng, Subsystem};
 
 mod membership;
 mod transaction;

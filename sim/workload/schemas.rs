@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 use std::sync::MutexGuard;
 use std::time::Duration;
 
-use ottla::client::Client;
-use ottla::env::Env;
-use ottla::env::clock::Clock;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_client::client::Client;
+use ottla_sim_invariants::Invariant;
+use ottla_sim_invariants::cases::Rule;
+use ottla_sim_invariants::subjects::{self, CALLS_MAX, Call, Level, Outcome, Request, Shape};
+use ottla_sim_plan::schemas::REGISTRY_PORT;
+use ottla_sim_world::history::{Entry, HistoryEvent};
+use ottla_sim_world::prng::{Prng, Subsystem};
 use serde_json::{Value, json};
 
 use super::http::{self, Unanswered};
 use super::{RETRY, Workload};
-use crate::history::{Entry, HistoryEvent};
-use crate::invariants::Invariant;
-use crate::invariants::cases::Rule;
-use crate::invariants::subjects::{self, CALLS_MAX, Call, Level, Outcome, Request, Shape};
-use crate::plan::schemas::REGISTRY_PORT;
-use crate::prng::{Prng, Subsystem};
 
 mod audit;
 mod records;

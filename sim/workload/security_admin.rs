@@ -4,24 +4,24 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ottla::client::{CallError, Client};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::alter_client_quotas_request::{
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_client::client::{CallError, Client};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::alter_client_quotas_request::{
     AlterClientQuotasRequest, EntityData, EntryData, OpData,
 };
-use ottla::protocol::messages::alter_user_scram_credentials_request::{
+use ottla_protocol::messages::alter_user_scram_credentials_request::{
     AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
 };
-use ottla::protocol::messages::create_acls_request::{AclCreation, CreateAclsRequest};
-use ottla::protocol::messages::delete_acls_request::{DeleteAclsFilter, DeleteAclsRequest};
-use ottla::protocol::wire::Text;
-use ottla::security::acl::{PatternType, Permission, ResourceType};
-use ottla::security::sasl::scram::Hash;
+use ottla_protocol::messages::create_acls_request::{AclCreation, CreateAclsRequest};
+use ottla_protocol::messages::delete_acls_request::{DeleteAclsFilter, DeleteAclsRequest};
+use ottla_protocol::wire::Text;
+use ottla_security::acl::{PatternType, Permission, ResourceType};
+use ottla_security::sasl::scram::Hash;
+use ottla_sim_plan::tenants::{Change, GUARDED_TOPIC, PlannedAcl, password_text, user_name};
 
 use super::Workload;
-use crate::plan::tenants::{Change, GUARDED_TOPIC, PlannedAcl, password_text, user_name};
 
 const HASH: Hash = Hash::Sha256;
 const ITERATIONS: u32 = 4096;

@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 use std::sync::MutexGuard;
 
-use ottla::env::Env;
-use ottla::protocol::messages::streams_group_describe_response::Member;
-use ottla::protocol::messages::streams_group_heartbeat_response::EndpointToPartitions;
+use ottla_base::env::Env;
+use ottla_protocol::messages::streams_group_describe_response::Member;
+use ottla_protocol::messages::streams_group_heartbeat_response::EndpointToPartitions;
+use ottla_sim_invariants::Violation;
+use ottla_sim_invariants::streams::StreamsChecker;
 
 use self::model::Model;
 use super::Workload;
-use crate::invariants::Violation;
-use crate::invariants::streams::StreamsChecker;
 
 mod member;
 mod model;

@@ -4,24 +4,24 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ottla::client::fetch::{EARLIEST, FetchOptions, LATEST};
-use ottla::client::producer::batch::Outcome;
-use ottla::client::producer::{Producer, ProducerOptions};
-use ottla::client::{CallError, Topic};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::records::build::NewRecord;
-use ottla::protocol::records::record::{Header, Record};
-use ottla::types::Offset;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::Offset;
+use ottla_client::client::fetch::{EARLIEST, FetchOptions, LATEST};
+use ottla_client::client::producer::batch::Outcome;
+use ottla_client::client::producer::{Producer, ProducerOptions};
+use ottla_client::client::{CallError, Topic};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::records::build::NewRecord;
+use ottla_protocol::records::record::{Header, Record};
+use ottla_sim_invariants::Violation;
+use ottla_sim_invariants::cases::Rule;
+use ottla_sim_invariants::causes::Standing;
+use ottla_sim_invariants::tables::{TableChecker, TableReading, WriteOutcome};
+use ottla_sim_plan::tables::{TableAction, TablePlan};
+use ottla_sim_world::history::HistoryEvent;
 
 use super::{RETRY, Workload, topic_label};
-use crate::history::HistoryEvent;
-use crate::invariants::Violation;
-use crate::invariants::cases::Rule;
-use crate::invariants::causes::Standing;
-use crate::invariants::tables::{TableChecker, TableReading, WriteOutcome};
-use crate::plan::tables::{TableAction, TablePlan};
 
 /// Small, so that reading takes several requests.
 const FETCH: FetchOptions = FetchOptions { wait_ms_max: 100, bytes_min: 1, bytes_max: 2000 };

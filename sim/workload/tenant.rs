@@ -5,30 +5,30 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ottla::client::fetch::{FetchOptions, FetchTarget};
-use ottla::client::fetch_session::FetchSession;
-use ottla::client::security::ClientSecurity;
-use ottla::client::{CallError, Client, ClientOptions, Topic, check_error_code};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
-use ottla::protocol::messages::produce_request::{
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::{LeaderEpoch, Offset};
+use ottla_client::client::fetch::{FetchOptions, FetchTarget};
+use ottla_client::client::fetch_session::FetchSession;
+use ottla_client::client::security::ClientSecurity;
+use ottla_client::client::{CallError, Client, ClientOptions, Topic, check_error_code};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
+use ottla_protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
-use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
-use ottla::protocol::wire::Records;
-use ottla::security::acl::Operation;
-use ottla::types::{LeaderEpoch, Offset};
-
-use super::{CALL_MS_MAX, RETRY, Workload};
-use crate::history::HistoryEvent;
-use crate::invariants::Violation;
-use crate::invariants::access::Candidates;
-use crate::net::address_of;
-use crate::plan::tenants::{
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use ottla_protocol::wire::Records;
+use ottla_security::acl::Operation;
+use ottla_sim_invariants::Violation;
+use ottla_sim_invariants::access::Candidates;
+use ottla_sim_plan::tenants::{
     GUARDED_TOPIC, LOGIN_PORT, TenantRequest, TenantStep, password_text, user_name,
 };
+use ottla_sim_world::history::HistoryEvent;
+use ottla_sim_world::net::address_of;
+
+use super::{CALL_MS_MAX, RETRY, Workload};
 
 /// A fetch waits this long, so that changes meet it.
 const FETCH_WAIT_MS: u32 = 300;

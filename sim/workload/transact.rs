@@ -7,18 +7,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ottla::client::{CallError, Client};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::error::ErrorCode;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_client::client::{CallError, Client};
+use ottla_protocol::error::ErrorCode;
+use ottla_sim_plan::Plan;
+use ottla_sim_plan::clients::{
+    TRANSACTION_PARTITIONS as PARTITIONS, TransactionEnd, TransactionPlan, TransactorPlan,
+};
 
 use self::producer::{TransactionalProducer, Written};
 use super::calm::{News, PACE};
 use super::{RETRY, Workload};
-use crate::plan::Plan;
-use crate::plan::clients::{
-    TRANSACTION_PARTITIONS as PARTITIONS, TransactionEnd, TransactionPlan, TransactorPlan,
-};
 
 mod balances;
 mod copy;

@@ -3,25 +3,25 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ottla::admin::survey::Survey;
-use ottla::admin::voters::Voter;
-use ottla::admin::{Admin, Error};
-use ottla::client::{CallError, Client, check_error_code};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::messages::add_raft_voter_request::Listener;
-use ottla::protocol::messages::describe_quorum_request::{
+use ottla_admin::survey::Survey;
+use ottla_admin::voters::Voter;
+use ottla_admin::{Admin, Error};
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_client::client::{CallError, Client, check_error_code};
+use ottla_protocol::messages::add_raft_voter_request::Listener;
+use ottla_protocol::messages::describe_quorum_request::{
     DescribeQuorumRequest, PartitionData, TopicData,
 };
-use ottla::protocol::messages::describe_quorum_response::PartitionData as Described;
-use ottla::protocol::messages::remove_raft_voter_request::RemoveRaftVoterRequest;
-use ottla::protocol::wire::Text;
+use ottla_protocol::messages::describe_quorum_response::PartitionData as Described;
+use ottla_protocol::messages::remove_raft_voter_request::RemoveRaftVoterRequest;
+use ottla_protocol::wire::Text;
+use ottla_sim_invariants::Invariant::DescriptionsMatchCluster;
+use ottla_sim_plan::CONTROLLER_PORT;
+use ottla_sim_world::net::address_of;
+use ottla_sim_world::world::id_of;
 
 use super::Workload;
-use crate::invariants::Invariant::DescriptionsMatchCluster;
-use crate::net::address_of;
-use crate::plan::CONTROLLER_PORT;
-use crate::world::id_of;
 
 /// With fewer voters none is removed: the others may be down for long.
 const VOTERS_MIN: usize = 3;

@@ -6,8 +6,8 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ottla::env::clock::Clock;
-use ottla::types::Instant;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::Instant;
 
 use crate::prng::Prng;
 use crate::scheduler::Scheduler;

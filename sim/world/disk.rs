@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ottla::env::disk::{Disk, Entry, Open, Space};
+use ottla_base::env::disk::{Disk, Entry, Open, Space};
 use serde::{Deserialize, Serialize};
 
 use self::bulk::BulkWork;
@@ -28,8 +28,7 @@ use crate::clock::NodeClock;
 use crate::prng::Prng;
 use crate::scheduler::Scheduler;
 use crate::trace::{Trace, TraceEvent};
-use crate::triggers::Triggers;
-use crate::triggers::Window;
+use crate::triggers::{Triggers, Window};
 
 mod answers;
 pub mod bulk;

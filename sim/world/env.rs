@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use madsim::runtime::NodeHandle;
 use madsim::task::AbortHandle;
-use ottla::env::counter::Counter;
-use ottla::env::store::{Store, StoreError, StoreOptions};
-use ottla::env::{Env, Task, probe};
-use ottla::types::bound::{Bound, Branch};
+use ottla_base::env::counter::Counter;
+use ottla_base::env::store::{Store, StoreError, StoreOptions};
+use ottla_base::env::{Env, Task, probe};
+use ottla_base::types::bound::{Bound, Branch};
 use tokio::sync::oneshot;
 
 use crate::clock::SimClock;

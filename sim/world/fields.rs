@@ -8,10 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use ottla_base::types::cold::ColdCollect;
 use serde::{Deserialize, Serialize};
 
 use self::schema::{Api, Message};
-use ottla::types::cold::ColdCollect;
 
 #[allow(dead_code)]
 #[path = "../../src/protocol/schema.rs"]

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use ottla::env::counter::Counter;
-use ottla::types::Offset;
+use ottla_base::env::counter::Counter;
+use ottla_base::types::Offset;
 use serde::{Deserialize, Serialize};
 
 /// A value of 0 leaves the counter at its usual start.

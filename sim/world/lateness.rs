@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use ottla::protocol::records::crc;
+use ottla_protocol::records::crc;
 
 use crate::prng::Prng;
 use crate::scheduler::{Scheduler, Sleep};

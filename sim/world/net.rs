@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 
-use ottla::env::net::{Conn, Listener, Net};
+use ottla_base::env::net::{Conn, Listener, Net};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use self::network::Network;

@@ -6,8 +6,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ottla::env::store::{ListedPage, ObjectVersion, PutCondition, Store, StoreCall, StoreError};
-use ottla::types::cold::ColdCollect;
+use ottla_base::env::store::{
+    ListedPage, ObjectVersion, PutCondition, Store, StoreCall, StoreError,
+};
+use ottla_base::types::cold::ColdCollect;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
@@ -314,7 +316,7 @@ impl Store for StoreClient {
 #[cfg(test)]
 mod tests {
     use madsim::runtime::{Handle, Runtime};
-    use ottla::env::store::conformance;
+    use ottla_base::env::store::conformance;
 
     use super::*;
 

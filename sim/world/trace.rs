@@ -12,9 +12,9 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ottla::directory::name::TopicPartition;
-use ottla::env::probe::Event;
-use ottla::types::TopicId;
+use ottla_base::env::probe::Event;
+use ottla_base::types::TopicId;
+use ottla_storage::directory::name::TopicPartition;
 
 /// Entries kept for a failure report.
 pub const KEPT_MAX: usize = 4096;
@@ -262,7 +262,7 @@ impl Hasher for TraceHasher {
 
 #[cfg(test)]
 mod tests {
-    use ottla::types::{LeaderEpoch, Offset};
+    use ottla_base::types::{LeaderEpoch, Offset};
 
     use super::*;
 

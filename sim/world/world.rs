@@ -14,10 +14,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use madsim::runtime::{Handle, NodeHandle, Runtime};
-use ottla::env::erased::DynEnv;
-use ottla::env::probe::Event;
-use ottla::types::NodeId;
-use ottla::types::bound::Branch;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::probe::Event;
+use ottla_base::types::NodeId;
+use ottla_base::types::bound::Branch;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
@@ -32,8 +32,7 @@ use crate::prng::{Prng, Subsystem};
 use crate::scheduler::Scheduler;
 use crate::store::SimStore;
 use crate::trace::{Trace, TraceEvent};
-use crate::triggers::LONG_WORK;
-use crate::triggers::Window;
+use crate::triggers::{LONG_WORK, Window};
 
 /// What runs on a node, each time it starts. An `Err` says why it stopped by itself.
 pub type Program = Arc<dyn Fn(SimEnv) -> Running + Send + Sync>;
@@ -464,10 +463,10 @@ impl World {
 mod tests {
     use std::path::Path;
 
-    use ottla::env::Env;
-    use ottla::env::clock::Clock;
-    use ottla::env::disk::{Disk, File, Open};
-    use ottla::types::{LeaderEpoch, Offset};
+    use ottla_base::env::Env;
+    use ottla_base::env::clock::Clock;
+    use ottla_base::env::disk::{Disk, File, Open};
+    use ottla_base::types::{LeaderEpoch, Offset};
 
     use super::*;
 

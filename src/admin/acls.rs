@@ -1,18 +1,19 @@
 //! Lists, adds and deletes ACLs.
 
-use super::options::{self, Resource};
-use super::{Admin, Error, check, cluster, only};
-use crate::config::authorizer::SuperUsers;
-use crate::metadata::authorizer::Policy;
-use crate::protocol::messages::create_acls_request::{AclCreation, CreateAclsRequest};
-use crate::protocol::messages::delete_acls_request::{DeleteAclsFilter, DeleteAclsRequest};
-use crate::protocol::messages::delete_acls_response::DeleteAclsResponse;
-use crate::protocol::messages::describe_acls_request::DescribeAclsRequest;
-use crate::protocol::wire::Text;
-use crate::security::acl::{
+use ottla_base::types::cold::ColdSort;
+use ottla_config::config::authorizer::SuperUsers;
+use ottla_metadata::authorizer::Policy;
+use ottla_protocol::messages::create_acls_request::{AclCreation, CreateAclsRequest};
+use ottla_protocol::messages::delete_acls_request::{DeleteAclsFilter, DeleteAclsRequest};
+use ottla_protocol::messages::delete_acls_response::DeleteAclsResponse;
+use ottla_protocol::messages::describe_acls_request::DescribeAclsRequest;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::{
     Acl, AclCodes, AclFilter, Operation, PatternType, Permission, ResourceType,
 };
-use crate::types::cold::ColdSort;
+
+use super::options::{self, Resource};
+use super::{Admin, Error, check, cluster, only};
 
 /// A request may change 10,000, and each filter of a deletion reads all ACLs.
 const BATCH_LEN_MAX: usize = 1000;

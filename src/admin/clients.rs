@@ -9,15 +9,15 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::types::cold::ColdSort;
+use ottla_client::client::CallError;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::envelope_request::EnvelopeRequest;
+use ottla_protocol::messages::envelope_response::EnvelopeResponse;
+use ottla_security::acl::ResourceType;
 use serde::{Serialize, Serializer};
 
 use self::report::{CLIENTS_MARK, Entry, Query, Refusal, Report, clipped};
-use crate::client::CallError;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::envelope_request::EnvelopeRequest;
-use crate::protocol::messages::envelope_response::EnvelopeResponse;
-use crate::security::acl::ResourceType;
-use crate::types::cold::ColdSort;
 use crate::words::{ago, joined, plural};
 use crate::{Admin, Error, check, cluster, only};
 

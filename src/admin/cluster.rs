@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use ottla_base::types::address::format_address;
+use ottla_base::types::cold::ColdSort;
+use ottla_client::client::CallError;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_cluster_request::DescribeClusterRequest;
+use ottla_protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
+use ottla_protocol::messages::metadata_response::{MetadataResponse, MetadataResponseTopic};
+use ottla_protocol::wire::{EncodeError, Text};
+
 use super::{Admin, Error, check};
-use crate::client::CallError;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::describe_cluster_request::DescribeClusterRequest;
-use crate::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
-use crate::protocol::messages::metadata_response::{MetadataResponse, MetadataResponseTopic};
-use crate::protocol::wire::{EncodeError, Text};
-use crate::types::address::format_address;
-use crate::types::cold::ColdSort;
 
 /// What a topic takes in a request, and in the broker that serves it.
 const NAMED_TOPIC_BYTES: usize = 512;

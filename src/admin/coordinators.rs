@@ -1,9 +1,10 @@
 //! Finds the coordinator of a group or a transaction, and lists what all coordinators have.
 
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::find_coordinator_request::FindCoordinatorRequest;
+use ottla_protocol::wire::{Request, Text};
+
 use super::{Admin, Error, Responses, check, cluster, only};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::find_coordinator_request::FindCoordinatorRequest;
-use crate::protocol::wire::{Request, Text};
 
 /// With its type of key in FindCoordinator.
 #[derive(Clone, Copy)]

@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::cluster::{self, Partition, PartitionId, by_topic};
-use super::{Admin, Error, check};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::describe_log_dirs_request::{
+use ottla_base::types::cold::ColdCollect;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_log_dirs_request::{
     DescribableLogDirTopic, DescribeLogDirsRequest,
 };
-use crate::protocol::messages::describe_log_dirs_response::DescribeLogDirsResult;
-use crate::types::cold::ColdCollect;
+use ottla_protocol::messages::describe_log_dirs_response::DescribeLogDirsResult;
+
+use super::cluster::{self, Partition, PartitionId, by_topic};
+use super::{Admin, Error, check};
 
 #[derive(Default)]
 pub struct LogDirs {

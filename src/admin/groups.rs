@@ -1,19 +1,19 @@
 //! Groups of every type: lists and deletes them, and removes their members.
 
+use ottla_base::types::cold::ColdSort;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::delete_groups_request::DeleteGroupsRequest;
+use ottla_protocol::messages::leave_group_request::{LeaveGroupRequest, MemberIdentity};
+use ottla_protocol::messages::list_groups_request::ListGroupsRequest;
+use ottla_protocol::messages::list_groups_response::ListGroupsResponse;
+use ottla_protocol::messages::share_group_heartbeat_request::ShareGroupHeartbeatRequest;
+use ottla_protocol::messages::streams_group_heartbeat_request::StreamsGroupHeartbeatRequest;
+use ottla_protocol::wire::Text;
 use serde::Serialize;
 
 use self::description::{Group, Member};
 use super::coordinators::{Coordinators, Listing};
 use super::{Admin, Error, check, only};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::delete_groups_request::DeleteGroupsRequest;
-use crate::protocol::messages::leave_group_request::{LeaveGroupRequest, MemberIdentity};
-use crate::protocol::messages::list_groups_request::ListGroupsRequest;
-use crate::protocol::messages::list_groups_response::ListGroupsResponse;
-use crate::protocol::messages::share_group_heartbeat_request::ShareGroupHeartbeatRequest;
-use crate::protocol::messages::streams_group_heartbeat_request::StreamsGroupHeartbeatRequest;
-use crate::protocol::wire::Text;
-use crate::types::cold::ColdSort;
 
 pub mod description;
 pub mod lag;

@@ -5,6 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ottla_base::types::cold::{ColdCollect, ColdSort};
+use ottla_protocol::messages::describe_configs_response::DescribeConfigsResponse;
+use ottla_protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
+
 use self::remedies::Means;
 use self::replicas::SparseTopics;
 use self::trouble::{Kind, REPORT_KEY, Report, Trouble};
@@ -13,9 +17,6 @@ use super::quorum::NO_LEADER;
 use super::survey::Survey;
 use super::words::{examples, joined, plural};
 use super::{Admin, Error, Responses};
-use crate::protocol::messages::describe_configs_response::DescribeConfigsResponse;
-use crate::protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
-use crate::types::cold::{ColdCollect, ColdSort};
 
 mod remedies;
 pub mod replicas;

@@ -33,26 +33,18 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use ottla_base::{env, types};
-use ottla_client::client;
-use ottla_config::config;
-use ottla_metadata as metadata;
-use ottla_protocol as protocol;
-use ottla_schema::schema;
-use ottla_security as security;
-
-use crate::client::any_request::{AnyRequest, AnyResponse};
-use crate::client::retry::Backoff;
-use crate::client::shared::SharedClient;
-use crate::client::{CallError, Client};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::Boxed;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::wire::{Request, Text};
-use crate::security::budget::ConsoleMemory;
-use crate::types::cold::ColdCollect;
-use crate::types::{Instant, NodeId};
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::Boxed;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{Instant, NodeId};
+use ottla_client::client::any_request::{AnyRequest, AnyResponse};
+use ottla_client::client::retry::Backoff;
+use ottla_client::client::shared::SharedClient;
+use ottla_client::client::{CallError, Client};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::wire::{Request, Text};
+use ottla_security::budget::ConsoleMemory;
 
 pub mod acls;
 pub mod clients;

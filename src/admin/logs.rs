@@ -3,15 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 
-use crate::client::consumer::ConsumedRecord;
-use crate::client::fetch::{EARLIEST, FetchOptions, FetchTarget, LATEST, fetched_partitions};
-use crate::client::fetch_session::request_without_session;
-use crate::client::{CallError, Topic, read_topic};
+use ottla_base::types::{Instant, Offset};
+use ottla_client::client::consumer::ConsumedRecord;
+use ottla_client::client::fetch::{
+    EARLIEST, FetchOptions, FetchTarget, LATEST, fetched_partitions,
+};
+use ottla_client::client::fetch_session::request_without_session;
+use ottla_client::client::{CallError, Topic, read_topic};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::records::batch::Batch;
+
 use crate::cluster::{self, PartitionId};
 use crate::offsets::{self, Offsets};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::records::batch::Batch;
-use crate::types::{Instant, Offset};
 use crate::{Admin, Error, check, only};
 
 /// Often the first record is enough.

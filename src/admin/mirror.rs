@@ -38,10 +38,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_client::client::Client;
+use ottla_client::client::shared::SharedClient;
+
 use self::trouble::Failed;
-use crate::client::Client;
-use crate::client::shared::SharedClient;
-use crate::env::Env;
 use crate::{Admin, Limits};
 
 mod batches;

@@ -2,16 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::cluster::{self, PartitionId, by_topic};
-use super::{Admin, Error, check};
-use crate::client::fetch::{EARLIEST, EARLIEST_LOCAL};
-use crate::client::offsets::{Isolation, Position};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::list_offsets_request::{
+use ottla_client::client::fetch::{EARLIEST, EARLIEST_LOCAL};
+use ottla_client::client::offsets::{Isolation, Position};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
-use crate::protocol::messages::metadata_response::MetadataResponseTopic;
-use crate::protocol::wire::Text;
+use ottla_protocol::messages::metadata_response::MetadataResponseTopic;
+use ottla_protocol::wire::Text;
+
+use super::cluster::{self, PartitionId, by_topic};
+use super::{Admin, Error, check};
 
 /// How often `find` asks while some leader gives no offsets. This outlasts an election.
 const ATTEMPTS_MAX: u32 = 4;
@@ -243,8 +244,9 @@ pub async fn resolve(admin: &Admin, ends: &Offsets, position: Position) -> Resul
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::types::Offset;
+
     use super::*;
-    use crate::types::Offset;
 
     #[test]
     fn only_a_recent_time_beyond_the_end_is_taken_for_a_mistake() {

@@ -3,20 +3,21 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::{Admin, Error, check, cluster, only};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::describe_configs_request::{
+use ottla_base::types::cold::ColdCollect;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_configs_request::{
     DescribeConfigsRequest, DescribeConfigsResource,
 };
-use crate::protocol::messages::describe_configs_response::{
+use ottla_protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsResult,
 };
-use crate::protocol::messages::incremental_alter_configs_request::{
+use ottla_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
-use crate::protocol::messages::list_config_resources_request::ListConfigResourcesRequest;
-use crate::protocol::wire::Text;
-use crate::types::cold::ColdCollect;
+use ottla_protocol::messages::list_config_resources_request::ListConfigResourcesRequest;
+use ottla_protocol::wire::Text;
+
+use super::{Admin, Error, check, cluster, only};
 
 pub mod effect;
 pub mod freeing;

@@ -3,6 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use ottla_base::types::Instant;
+use ottla_base::types::cold::ColdCollect;
+use ottla_client::client::CallError;
+use ottla_protocol::messages::envelope_request::EnvelopeRequest;
+use ottla_protocol::messages::envelope_response::EnvelopeResponse;
+use ottla_protocol::queue::{IN_FLIGHT_MARK, InFlight};
 use serde::Serialize;
 
 use self::letters::Letters;
@@ -11,12 +17,6 @@ use super::groups::progress::{self, GroupProgress, Progress};
 use super::groups::{Kind, description};
 use super::logs::Logs;
 use super::{Admin, Error, check};
-use crate::client::CallError;
-use crate::protocol::messages::envelope_request::EnvelopeRequest;
-use crate::protocol::messages::envelope_response::EnvelopeResponse;
-use crate::protocol::queue::{IN_FLIGHT_MARK, InFlight};
-use crate::types::Instant;
-use crate::types::cold::ColdCollect;
 
 pub mod letters;
 

@@ -5,13 +5,14 @@
 
 use std::time::Duration;
 
-use super::{Admin, Error, check, only};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::describe_quorum_request::{
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_quorum_request::{
     DescribeQuorumRequest, PartitionData, TopicData,
 };
-use crate::protocol::messages::describe_quorum_response::{Node, PartitionData as QuorumState};
-use crate::protocol::wire::Text;
+use ottla_protocol::messages::describe_quorum_response::{Node, PartitionData as QuorumState};
+use ottla_protocol::wire::Text;
+
+use super::{Admin, Error, check, only};
 
 const METADATA_TOPIC: &str = "__cluster_metadata";
 

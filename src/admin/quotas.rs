@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use super::{Admin, Error, check, only};
-use crate::metadata::quotas::QuotaEntity;
-use crate::protocol::messages::alter_client_quotas_request::{
+use ottla_base::types::cold::ColdCollect;
+use ottla_metadata::quotas::QuotaEntity;
+use ottla_protocol::messages::alter_client_quotas_request::{
     AlterClientQuotasRequest, EntityData, EntryData, OpData,
 };
-use crate::protocol::messages::describe_client_quotas_request::{
+use ottla_protocol::messages::describe_client_quotas_request::{
     ComponentData, DescribeClientQuotasRequest,
 };
-use crate::protocol::wire::Text;
-use crate::types::cold::ColdCollect;
+use ottla_protocol::wire::Text;
+
+use super::{Admin, Error, check, only};
 
 /// By Kafka's name of the quota.
 pub type Quotas = BTreeMap<String, f64>;

@@ -12,19 +12,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ottla_base::types::cold::ColdCollect;
+use ottla_client::client::CallError;
+use ottla_protocol::messages::alter_partition_reassignments_request::{
+    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
+};
+use ottla_protocol::messages::alter_partition_reassignments_response::ReassignableTopicResponse;
+use ottla_protocol::wire::EncodeError;
 use serde::Serialize;
 
 use self::running::Running;
 use self::throttle::Rates;
 use super::cluster::{self, Partition, PartitionId, by_topic};
 use super::{Admin, Error, check};
-use crate::client::CallError;
-use crate::protocol::messages::alter_partition_reassignments_request::{
-    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
-};
-use crate::protocol::messages::alter_partition_reassignments_response::ReassignableTopicResponse;
-use crate::protocol::wire::EncodeError;
-use crate::types::cold::ColdCollect;
 
 pub mod directories;
 pub mod file;

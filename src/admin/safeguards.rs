@@ -4,16 +4,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
+use ottla_base::types::Uuid;
+use ottla_metadata::acls::{Acls, Subject};
+use ottla_metadata::authorizer::Policy;
+use ottla_metadata::topic::Topic;
+use ottla_protocol::error::ErrorCode;
+use ottla_security::acl::{Acl, AclFilter, CLUSTER_NAME, Operation, ResourceType};
+use ottla_security::principal::Principal;
+use ottla_security::sasl::scram::Hash;
+
 use super::options::{self, Resource, Source};
 use super::{Admin, Error, acls, cluster, only, users};
-use crate::metadata::acls::{Acls, Subject};
-use crate::metadata::authorizer::Policy;
-use crate::metadata::topic::Topic;
-use crate::protocol::error::ErrorCode;
-use crate::security::acl::{Acl, AclFilter, CLUSTER_NAME, Operation, ResourceType};
-use crate::security::principal::Principal;
-use crate::security::sasl::scram::Hash;
-use crate::types::Uuid;
 
 /// A change of who may do what.
 #[derive(Clone, Copy)]
@@ -160,9 +161,10 @@ impl Rules {
 
 #[cfg(test)]
 mod tests {
+    use ottla_security::acl::{PatternType, Permission};
+
     use super::AccessChange::{AddAcls, DeleteAcls, DeleteUser};
     use super::*;
-    use crate::security::acl::{PatternType, Permission};
 
     fn acl(permission: Permission, principal: &str, host: &str) -> Acl {
         let cluster = (ResourceType::Cluster, PatternType::Literal, CLUSTER_NAME);

@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ottla_base::types::cold::ColdCollect;
+use ottla_protocol::messages::describe_quorum_response::ReplicaState;
+
 use super::cluster::{self, RegisteredBroker};
 use super::quorum::{self, Quorum};
 use super::{Admin, Error};
-use crate::protocol::messages::describe_quorum_response::ReplicaState;
-use crate::types::cold::ColdCollect;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A follower fetches at least twice a second. One that has not for this long is down.
@@ -203,8 +204,9 @@ impl Survey {
 
 #[cfg(test)]
 mod tests {
+    use ottla_protocol::messages::describe_quorum_response::PartitionData;
+
     use super::*;
-    use crate::protocol::messages::describe_quorum_response::PartitionData;
 
     fn fetched(replica_id: i32, last_fetch_timestamp: i64) -> ReplicaState {
         ReplicaState { replica_id, last_fetch_timestamp, ..ReplicaState::default() }

@@ -6,12 +6,13 @@
 use std::collections::BTreeMap;
 use std::slice;
 
-use super::{Admin, Error, check, only};
-use crate::protocol::messages::create_topics_request::{
+use ottla_protocol::messages::create_topics_request::{
     CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
-use crate::protocol::messages::create_topics_response::CreatableTopicResult;
-use crate::protocol::wire::Text;
+use ottla_protocol::messages::create_topics_response::CreatableTopicResult;
+use ottla_protocol::wire::Text;
+
+use super::{Admin, Error, check, only};
 
 /// A topic to create. The cluster's defaults apply to all that is left out.
 #[derive(Clone, Debug, Default)]

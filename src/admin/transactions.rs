@@ -3,18 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ottla_base::types::ProducerId;
+use ottla_base::types::cold::{ColdCollect, ColdSort};
+use ottla_protocol::messages::describe_transactions_request::DescribeTransactionsRequest;
+use ottla_protocol::messages::describe_transactions_response::TransactionState;
+use ottla_protocol::messages::init_producer_id_request::InitProducerIdRequest;
+use ottla_protocol::messages::list_transactions_request::ListTransactionsRequest;
+use ottla_protocol::messages::list_transactions_response::ListTransactionsResponse;
+use ottla_protocol::wire::Text;
 use serde::Serialize;
 
 use super::coordinators::{Coordinators, Listing};
 use super::{Admin, Error, Limits, check, only};
-use crate::protocol::messages::describe_transactions_request::DescribeTransactionsRequest;
-use crate::protocol::messages::describe_transactions_response::TransactionState;
-use crate::protocol::messages::init_producer_id_request::InitProducerIdRequest;
-use crate::protocol::messages::list_transactions_request::ListTransactionsRequest;
-use crate::protocol::messages::list_transactions_response::ListTransactionsResponse;
-use crate::protocol::wire::Text;
-use crate::types::ProducerId;
-use crate::types::cold::{ColdCollect, ColdSort};
 
 pub mod hanging;
 mod visibility;

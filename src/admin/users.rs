@@ -5,18 +5,19 @@
 
 use std::collections::BTreeMap;
 
-use super::{Admin, Error, check, only};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::alter_user_scram_credentials_request::{
+use ottla_base::types::cold::ColdCollect;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::alter_user_scram_credentials_request::{
     AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
 };
-use crate::protocol::messages::describe_user_scram_credentials_request::{
+use ottla_protocol::messages::describe_user_scram_credentials_request::{
     DescribeUserScramCredentialsRequest, UserName,
 };
-use crate::protocol::wire::Text;
-use crate::security::sasl::scram::Hash;
-use crate::security::secret::Secret;
-use crate::types::cold::ColdCollect;
+use ottla_protocol::wire::Text;
+use ottla_security::sasl::scram::Hash;
+use ottla_security::secret::Secret;
+
+use super::{Admin, Error, check, only};
 
 /// The iterations of each mechanism that a user has.
 pub type Credentials = BTreeMap<Hash, i32>;

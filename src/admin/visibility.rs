@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
+use ottla_protocol::error::ErrorCode;
+
 use super::health::reports;
 use super::{Admin, Error, cluster, only};
-use crate::protocol::error::ErrorCode;
 
 /// No rule names this topic, so only a user who may describe all topics learns that it does not
 /// exist.

@@ -1,12 +1,13 @@
 //! Changes the voters of a quorum that has them in its log (KIP-853).
 
+use ottla_base::types::DirectoryId;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::add_raft_voter_request::{AddRaftVoterRequest, Listener};
+use ottla_protocol::messages::remove_raft_voter_request::RemoveRaftVoterRequest;
+use ottla_protocol::wire::Text;
+
 use super::survey::Survey;
 use super::{Admin, Error, check};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::add_raft_voter_request::{AddRaftVoterRequest, Listener};
-use crate::protocol::messages::remove_raft_voter_request::RemoveRaftVoterRequest;
-use crate::protocol::wire::Text;
-use crate::types::DirectoryId;
 
 /// A controller on a new disk is another voter.
 #[derive(Clone, Debug)]

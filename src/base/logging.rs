@@ -1,6 +1,6 @@
 //! The macros of `tracing`, with targets that do not depend on the division into crates.
 //!
-//! Operators and embedding programs set log levels by target, such as `ottla::log::recovery`.
+//! Operators and embedding programs set log levels by target, such as `ottla_storage::log::recovery`.
 //! `tracing` would call that module `ottla_storage::log::recovery`. These macros put the constant
 //! `LOG_ROOT` of the calling crate in the place of the crate's name, at compile time.
 

@@ -100,18 +100,6 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 
-use ottla_admin as admin;
-use ottla_base::{env, metrics, types};
-use ottla_client::client;
-use ottla_config::config;
-use ottla_controller::{controller, quorum};
-use ottla_coordinator::{self as coordinator, delivery};
-use ottla_metadata as metadata;
-use ottla_protocol as protocol;
-use ottla_schema::{schema, search};
-use ottla_security as security;
-use ottla_storage::{directory, log, partition, remote, storage};
-
 pub mod api;
 pub mod broker;
 pub mod coordination;

@@ -3,11 +3,12 @@
 
 use std::sync::Arc;
 
+use ottla_base::env::erased::DynEnv;
+use ottla_storage::storage::Storage;
+
 use self::share_partitions::SharePartitions;
 use crate::coordination::coordinators::Coordinators;
-use crate::env::erased::DynEnv;
 use crate::peers::cluster::ClusterView;
-use crate::storage::Storage;
 use crate::tiers::tiering::Tiering;
 
 pub(crate) mod log_ends;

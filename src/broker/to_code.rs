@@ -1,6 +1,6 @@
 //! The way from an error of the data path to Kafka's code. Pure.
 
-use crate::protocol::error::ErrorCode;
+use ottla_protocol::error::ErrorCode;
 
 /// `api/error` has the table. It cannot implement `From`, because both types are of other crates.
 pub(crate) trait ToCode {

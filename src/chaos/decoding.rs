@@ -3,12 +3,11 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+use ottla_protocol::records::record::Record;
 use ottla_schema::schema::content::SchemaKey;
 use ottla_schema::schema::decoder::{Decoder, Missing, with_decoded};
 use ottla_schema::schema::frame::Part;
 use ottla_schema::schema::model::Selection;
-
-use crate::protocol::records::record::Record;
 
 /// Binary data can seem to name any schema. The real ids of a fresh registry are the lowest ones.
 const MISSING_MAX: usize = 64;

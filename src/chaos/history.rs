@@ -3,10 +3,11 @@
 use std::fmt;
 use std::sync::Arc;
 
+use ottla_admin::groups::Kind;
+use ottla_base::types::Instant;
+use ottla_protocol::error::ErrorCode;
+
 use super::fault::{Fault, Point};
-use crate::admin::groups::Kind;
-use crate::protocol::error::ErrorCode;
-use crate::types::Instant;
 
 /// One start of the application. They count from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

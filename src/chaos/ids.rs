@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::protocol::records::crc;
-use crate::protocol::records::record::Record;
-use crate::search::{Candidate, InvalidExpression, Query, Verdict};
+use ottla_protocol::records::crc;
+use ottla_protocol::records::record::Record;
+use ottla_schema::search::{Candidate, InvalidExpression, Query, Verdict};
 
 /// Longer ids end in a checksum.
 const ID_CHARS_MAX: usize = 80;

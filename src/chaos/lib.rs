@@ -33,12 +33,6 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 
-use ottla_admin as admin;
-use ottla_base::{env, types};
-use ottla_client::client;
-use ottla_protocol as protocol;
-use ottla_schema::search;
-
 mod decoding;
 #[cfg(feature = "engine")]
 pub mod engine;

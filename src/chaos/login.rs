@@ -6,17 +6,17 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::frame::RequestFrame;
+use ottla_protocol::messages::sasl_authenticate_request::SaslAuthenticateRequest;
+use ottla_protocol::messages::sasl_authenticate_response::SaslAuthenticateResponse;
+use ottla_protocol::messages::sasl_handshake_request::SaslHandshakeRequest;
+use ottla_protocol::messages::sasl_handshake_response::SaslHandshakeResponse;
+use ottla_protocol::wire::Text;
 use ottla_security::sasl::scram::{Challenge, ClientFirst, Hash, ITERATIONS, Keys};
 
 use super::rewrite::encode;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::frame::RequestFrame;
-use crate::protocol::messages::sasl_authenticate_request::SaslAuthenticateRequest;
-use crate::protocol::messages::sasl_authenticate_response::SaslAuthenticateResponse;
-use crate::protocol::messages::sasl_handshake_request::SaslHandshakeRequest;
-use crate::protocol::messages::sasl_handshake_response::SaslHandshakeResponse;
-use crate::protocol::wire::Text;
 
 /// The mechanisms in which a server proves nothing, and so needs no secret.
 const ONE_WAY_MECHANISMS: [&str; 2] = ["PLAIN", "OAUTHBEARER"];

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_base::types::{Instant, NodeId, TopicId};
 use ottla_schema::schema::content::SchemaKey;
 use ottla_schema::schema::decoder::Source;
 
@@ -18,7 +19,6 @@ use super::ids::Ids;
 use super::login::{Login, LoginReply, Logins};
 use super::rewrite::{Split, error_response, fetch_one_batch, split_produce};
 use super::traffic::{Memory, Request, Traffic};
-use crate::types::{Instant, NodeId, TopicId};
 
 mod armed;
 #[cfg(test)]

@@ -8,19 +8,19 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_admin::Admin;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::net::DynListener;
+use ottla_base::env::erased::{DynEnv, DynTask};
+use ottla_base::env::net::{Conn, Listener, Net};
+use ottla_base::env::{ConnOf, Env, ReaderOf, Task, WriterOf};
+use ottla_base::types::NodeId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Notify, mpsc};
 
 use super::history::{ProcessNumber, Step};
 use super::proxy::{ConnectionId, Effect, Proxy, Side, Strike};
 use super::schemas::look_up;
-use crate::admin::Admin;
-use crate::env::clock::Clock;
-use crate::env::erased::net::DynListener;
-use crate::env::erased::{DynEnv, DynTask};
-use crate::env::net::{Conn, Listener, Net};
-use crate::env::{ConnOf, Env, ReaderOf, Task, WriterOf};
-use crate::types::NodeId;
 
 /// The default of `socket.request.max.bytes`.
 const FRAME_BYTES_MAX: u32 = 100 << 20;

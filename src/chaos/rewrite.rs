@@ -1,27 +1,27 @@
 //! The frames that faults make: error responses, a part of a write, and a smaller fetch. Pure.
 
 use bytes::Bytes;
-
-use super::fault::{Action, Fault, Moment, Until};
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::frame::{RequestFrame, decode_response, encode_request, encode_response};
-use crate::protocol::messages::end_txn_response::EndTxnResponse;
-use crate::protocol::messages::fetch_request::FetchRequest;
-use crate::protocol::messages::offset_commit_request::OffsetCommitRequest;
-use crate::protocol::messages::offset_commit_response::{
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::frame::{RequestFrame, decode_response, encode_request, encode_response};
+use ottla_protocol::messages::end_txn_response::EndTxnResponse;
+use ottla_protocol::messages::fetch_request::FetchRequest;
+use ottla_protocol::messages::offset_commit_request::OffsetCommitRequest;
+use ottla_protocol::messages::offset_commit_response::{
     OffsetCommitResponse, OffsetCommitResponsePartition, OffsetCommitResponseTopic,
 };
-use crate::protocol::messages::produce_request::{ProduceRequest, TopicProduceData};
-use crate::protocol::messages::produce_response::{
+use ottla_protocol::messages::produce_request::{ProduceRequest, TopicProduceData};
+use ottla_protocol::messages::produce_response::{
     PartitionProduceResponse, ProduceResponse, TopicProduceResponse,
 };
-use crate::protocol::messages::txn_offset_commit_request::TxnOffsetCommitRequest;
-use crate::protocol::messages::txn_offset_commit_response::{
+use ottla_protocol::messages::txn_offset_commit_request::TxnOffsetCommitRequest;
+use ottla_protocol::messages::txn_offset_commit_response::{
     TxnOffsetCommitResponse, TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
 };
-use crate::protocol::wire::Message;
-use crate::protocol::wire::writer::{Encoded, Writer};
+use ottla_protocol::wire::Message;
+use ottla_protocol::wire::writer::{Encoded, Writer};
+
+use super::fault::{Action, Fault, Moment, Until};
 
 const LENGTH_BYTES: usize = 4;
 const ACKS_ALL: i16 = -1;

@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ottla_admin::Admin;
+use ottla_admin::schemas::resolve;
 use ottla_schema::schema::content::SchemaKey;
 use ottla_schema::schema::decoder::Source;
 use ottla_schema::schema::rest::Error;
-
-use crate::admin::Admin;
-use crate::admin::schemas::resolve;
 
 /// The registry is away for a moment when a fault restarts its broker.
 const ATTEMPTS_MAX: usize = 50;

@@ -17,14 +17,15 @@ use ottla_storage::remote::bucket::{RemoteCause, RemoteError};
 use ottla_storage::remote::identity::{IDENTITY_KEY, StoreIdentity};
 use ottla_storage::remote::point::{PointId, RestorePoint};
 use ottla_tools::cluster::health::still_needed;
+use ottla_tools::failure::Failure;
+use ottla_tools::refusal::{CHECK_FAILED, NO_ANSWER, NOT_ALLOWED, NOT_FOUND, failed};
+use ottla_tools::session::{self, Flags, Session};
+use ottla_tools::table::{Printer, size};
+use ottla_tools::{output, progress};
 use serde_json::json;
 
 use self::source::{Source, Store, choice_failure};
-use super::failure::Failure;
-use super::refusal::{CHECK_FAILED, NO_ANSWER, NOT_ALLOWED, NOT_FOUND, failed};
-use super::session::{self, Flags, Session};
-use super::table::{Printer, size};
-use super::{output, progress, storage};
+use super::storage;
 
 mod repair;
 pub mod source;

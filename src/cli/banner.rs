@@ -3,8 +3,7 @@
 
 use ottla_server::server::monitor::{HttpAddress, WebAddresses};
 use ottla_server::server::node::Ready;
-
-use super::optimization::build_warning;
+use ottla_tools::optimization::build_warning;
 
 /// Where the commands look for a broker by themselves.
 const DEFAULT_ADDRESS: &str = "localhost:9092";

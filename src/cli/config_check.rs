@@ -5,12 +5,13 @@ use ottla_config::config::describe::describe_broker;
 use ottla_config::config::layers::Source;
 use ottla_server::server::security;
 use ottla_tools::config::offline::Check;
+use ottla_tools::failure::Failure;
+use ottla_tools::output;
+use ottla_tools::session::{Running, Session};
 use serde::Serialize;
 
-use crate::failure::Failure;
 use crate::logging::{self, LogFormat};
-use crate::session::{Running, Session};
-use crate::{load, output, serve};
+use crate::{load, serve};
 
 #[derive(Serialize)]
 struct Value {

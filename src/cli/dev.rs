@@ -4,25 +4,24 @@
 //! and the node is not started again, so that a developer can watch the failover. When this process dies,
 //! the nodes stop, too.
 
-use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
-use std::{env, io};
+use std::{env, fs, io};
 
 use clap::Args;
 use ottla_base::types::shell;
 use ottla_chaos::engine::processes::how;
 use ottla_os::private;
 use ottla_os::sys::NATIVE;
+use ottla_tools::failure::Failure;
+use ottla_tools::output;
+use ottla_tools::signals::StopSignals;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::layout::{Layout, Node, Registry};
-use super::failure::Failure;
-use super::output;
-use super::signals::StopSignals;
 
 mod layout;
 mod temporary;

@@ -3,10 +3,9 @@
 use std::io::{self, Write};
 use std::sync::LazyLock;
 
+use ottla_tools::output::Output;
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
-
-use super::output::Output;
 
 /// Whether standard error leads to the journal. A process also inherits `JOURNAL_STREAM` if its
 /// output is redirected, so the device and the inode in that variable must match.

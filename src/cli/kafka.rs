@@ -12,9 +12,9 @@ use ottla_tools::kafka::{
     acls, api_versions, arguments, cluster, configs, connection, consumer, error, groups, join,
     offsets, print, print_line, producer, reassign, topics,
 };
+use ottla_tools::output;
 
 use self::error::Error;
-use super::output;
 
 mod quorum;
 mod storage;

@@ -36,10 +36,7 @@ use clap_complete::Shell;
 use ottla_chaos::engine as chaos;
 use ottla_tools::ask::Ask;
 use ottla_tools::table::Printer;
-use ottla_tools::{
-    config_file, decoding, escape, failure, optimization, output, position, profile, progress,
-    record_format, refusal, registry, session, signals, table,
-};
+use ottla_tools::{escape, output, profile, session};
 
 mod backup;
 mod banner;

@@ -1,18 +1,17 @@
 //! Reads what the configuration is made of: a file, the environment, the flags.
 
-use std::env;
-use std::io;
 use std::net::{IpAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
+use std::{env, io};
 
 use ottla_config::config::builder::{ConfigBuilder, ExpectedCluster, StartupConfig};
 use ottla_config::config::environment::CLUSTER_ID_VARIABLES;
 use ottla_config::config::layers::Origin;
 use ottla_config::config::second_cluster;
 use ottla_storage::directory::{meta_properties, startup};
+use ottla_tools::config_file::{lookup, read};
+use ottla_tools::failure::Failure;
 
-use super::config_file::{lookup, read};
-use super::failure::Failure;
 use super::serve::Arguments;
 use super::volumes;
 

@@ -4,10 +4,9 @@ use std::io::{self, BufWriter};
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
-
-use super::failure::Failure;
-use super::refusal::PARTLY_DONE;
-use super::table::Printer;
+use ottla_tools::failure::Failure;
+use ottla_tools::refusal::PARTLY_DONE;
+use ottla_tools::table::Printer;
 
 mod dump;
 pub mod metadata;
@@ -61,7 +60,7 @@ pub fn run(command: &Command) -> Result<(), Failure> {
     if done.is_ok() && !lines.is_empty() {
         return Err(Failure::Several { code: PARTLY_DONE, lines });
     }
-    lines.iter().for_each(|line| super::output::warn(line));
+    lines.iter().for_each(|line| ottla_tools::output::warn(line));
     done
 }
 
@@ -69,7 +68,9 @@ fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> Failure {
     move |error| {
         let line = format!("cannot read {}: {error}", path.display());
         match error.kind() {
-            io::ErrorKind::NotFound => Failure::Request { code: super::refusal::NOT_FOUND, line },
+            io::ErrorKind::NotFound => {
+                Failure::Request { code: ottla_tools::refusal::NOT_FOUND, line }
+            }
             _ => Failure::Disk(line),
         }
     }

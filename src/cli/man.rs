@@ -5,8 +5,7 @@ use std::path::Path;
 
 use clap::Command;
 use clap_mangen::Man;
-
-use super::failure::Failure;
+use ottla_tools::failure::Failure;
 
 pub const EXAMPLES: &str = "\
 Examples:

@@ -8,9 +8,8 @@ use std::path::{self, Path};
 use clap::Args;
 use ottla_config::config::builder::StartupConfig;
 use ottla_storage::directory::{meta_properties, startup};
-
-use super::failure::Failure;
-use super::refusal::NOT_ALLOWED;
+use ottla_tools::failure::Failure;
+use ottla_tools::refusal::NOT_ALLOWED;
 
 const ROOT: u32 = 0;
 

@@ -3,8 +3,6 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use super::backup::store_failure;
-use super::serve::node_failure;
 use clap::Args;
 use ottla_admin::words::plural;
 use ottla_base::types::NodeId;
@@ -19,17 +17,19 @@ use ottla_server::server::restore::choice::{Wanted, name_of};
 use ottla_server::server::restore::layout::RestoreOptions;
 use ottla_server::server::restore::{RestoreError, Restored, restore};
 use ottla_storage::remote::point_reader::PointReader;
+use ottla_tools::failure::Failure;
+use ottla_tools::progress;
+use ottla_tools::refusal::CONFLICT;
+use ottla_tools::session::{self, Flags};
+use ottla_tools::table::{Printer, size};
 use serde_json::json;
 
 use self::missing::{damaged_records, excluded_records, fail_if_any, with_remedy};
 use super::backup::source::Source;
-use super::failure::Failure;
+use super::backup::store_failure;
 use super::owner::OwnerCheck;
-use super::progress;
-use super::refusal::CONFLICT;
-use super::session::{self, Flags};
+use super::serve::node_failure;
 use super::storage::{self, Voters};
-use super::table::{Printer, size};
 
 mod missing;
 mod topic;

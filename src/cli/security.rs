@@ -19,12 +19,12 @@ use ottla_config::config::encoding;
 use ottla_config::config::listener::parse_address;
 use ottla_config::config::replicas::FULL_FACTOR;
 use ottla_security::sasl::scram::{self, Hash};
+use ottla_tools::escape::quoted;
+use ottla_tools::failure::Failure;
+use ottla_tools::output;
 
 use self::authority::Authority;
 use self::members::{Members, Quorum};
-use super::escape::quoted;
-use super::failure::Failure;
-use super::output;
 
 mod authority;
 mod members;

@@ -13,15 +13,14 @@ use ottla_os::sys::NATIVE;
 use ottla_server::server::monitor::{HttpAddress, Supervisor, WebAddresses};
 use ottla_server::server::node::{Ready, RunError};
 use ottla_storage::directory::error::DirectoryError;
+use ottla_tools::failure::Failure;
+use ottla_tools::output;
+use ottla_tools::signals::StopSignals;
 use sd_notify::NotifyState;
 
-use super::failure::Failure;
 use super::logging::{self, LogFormat};
-use super::ports;
-use super::signals::StopSignals;
 use super::stop::first_signal;
-use super::supervision;
-use super::{banner, first_start, memory_limit, output, owner};
+use super::{banner, first_start, memory_limit, owner, ports, supervision};
 
 #[derive(Args, Clone, Debug, Default)]
 pub struct Arguments {
@@ -139,7 +138,7 @@ fn announce(
         listeners = ready.advertised.join(","),
         http = web.http.as_ref().map(HttpAddress::url),
         schema_registry = web.schema_registry.as_ref().map(HttpAddress::url),
-        build = super::optimization::build_warning(),
+        build = ottla_tools::optimization::build_warning(),
         "ready"
     );
 }
@@ -156,7 +155,7 @@ pub fn node_failure(error: RunError) -> Failure {
         RunError::Controller(_) => Failure::Disk(line),
         RunError::Listen(error) if error.is_of_security() => Failure::Config(vec![line]),
         RunError::Listen(it) if it.error.kind() == std::io::ErrorKind::AddrInUse => {
-            Failure::Request { code: crate::refusal::CONFLICT, line }
+            Failure::Request { code: ottla_tools::refusal::CONFLICT, line }
         }
         RunError::Listen(_) | RunError::Membership(_) | RunError::Unpublished => {
             Failure::Other(line)

@@ -5,10 +5,10 @@ use std::process;
 use std::time::Duration;
 
 use ottla_base::{info, warn};
+use ottla_tools::output;
+use ottla_tools::signals::StopSignals;
 use sd_notify::NotifyState;
 
-use super::output;
-use super::signals::StopSignals;
 use super::supervision;
 
 /// Returns at the first signal, and from then on watches for a second one, for as long as a

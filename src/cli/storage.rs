@@ -6,7 +6,6 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::serve::node_failure;
 use clap::{Args, Subcommand};
 use ottla_base::env::erased::DynEnv;
 use ottla_base::types::cold::ColdSort;
@@ -24,13 +23,15 @@ use ottla_server::server::recover_quorum::{RecoverError, recover_quorum};
 use ottla_storage::directory::meta_properties::{self, MetaProperties};
 use ottla_storage::directory::name::METADATA_LOG;
 use ottla_storage::directory::startup;
+use ottla_tools::failure::Failure;
+use ottla_tools::output;
+use ottla_tools::table::Printer;
 
-use super::failure::Failure;
 use super::log::metadata::read_image;
 use super::logging::{self, LogFormat};
 use super::owner::OwnerCheck;
-use super::table::Printer;
-use super::{load, output, serve};
+use super::serve::node_failure;
+use super::{load, serve};
 
 mod from_kafka;
 mod next_start;

@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex};
 use ottla_base::env::Env;
 use ottla_client::client::{Client, ClientOptions};
 use ottla_os::TokioEnv;
+use ottla_tools::failure::Failure;
+use ottla_tools::session::Session;
 use tempfile::TempDir;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use super::*;
-use crate::failure::Failure;
-use crate::session::Session;
 
 mod consume;
 mod group;

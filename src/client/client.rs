@@ -9,20 +9,21 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::erased::Boxed;
+use ottla_base::types::{LeaderEpoch, NodeId, TopicId};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
+use ottla_protocol::messages::metadata_response::{MetadataResponse, MetadataResponseTopic};
+use ottla_protocol::records::batch::BatchError;
+use ottla_protocol::records::record::RecordError;
+use ottla_protocol::wire::{DecodeError, EncodeError, Request, Text};
+
 use self::any_request::{AnyRequest, AnyResponse};
 use self::connection::Connection;
 use self::pool::Address;
 use self::security::ClientSecurity;
-use crate::env::Env;
-use crate::env::erased::Boxed;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
-use crate::protocol::messages::metadata_response::{MetadataResponse, MetadataResponseTopic};
-use crate::protocol::records::batch::BatchError;
-use crate::protocol::records::record::RecordError;
-use crate::protocol::wire::{DecodeError, EncodeError, Request, Text};
-use crate::types::{LeaderEpoch, NodeId, TopicId};
 
 pub mod aborted;
 pub mod admin;

@@ -37,11 +37,6 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 
-use ottla_base::{env, metrics, types};
-use ottla_config::config;
-use ottla_protocol as protocol;
-use ottla_security as security;
-
 pub mod client;
 
 /// What the log targets of this crate begin with.

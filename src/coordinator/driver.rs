@@ -11,31 +11,31 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuar
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::counter::Counter;
+use ottla_base::env::disk::{Disk, lock_of_writers};
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::{Branches, Env};
+use ottla_base::types::bound::{Bound, Work};
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::retry_warning::RetryWarning;
+use ottla_base::types::{Instant, LeaderEpoch, Offset, VerificationGuard};
 use ottla_base::{debug, error, warn};
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+use ottla_protocol::records::compression::Compression;
+use ottla_storage::log::txn_marker::TxnMarker;
 use tokio::sync::{Notify, oneshot};
 
 use self::warnings::{AppendWarnings, MemoryWarnings};
-use crate::env::clock::Clock;
-use crate::env::counter::Counter;
-use crate::env::disk::{Disk, lock_of_writers};
-use crate::env::erased::DynEnv;
-use crate::env::{Branches, Env};
-use crate::log::txn_marker::TxnMarker;
 use crate::memory::{Growth, MemoryLimit};
-use crate::metadata::image::MetadataImage;
 use crate::notice::Notice;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
-use crate::protocol::records::compression::Compression;
 use crate::replay::{Replay, ReplayFailure};
 use crate::runtime::{
     Context, Decided, InTransaction, Journal, Moment, Record, RequestId, Shard, StateMachine,
     WriteError,
 };
-use crate::types::bound::{Bound, Work};
-use crate::types::cold::ColdCollect;
-use crate::types::retry_warning::RetryWarning;
-use crate::types::{Instant, LeaderEpoch, Offset, VerificationGuard};
 
 mod partition_log;
 

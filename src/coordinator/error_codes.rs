@@ -1,10 +1,11 @@
 //! What clients are told of the errors of coordinators. Pure.
 
+use ottla_metadata::authorizer::refusal_message;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::wire::Text;
+
 use crate::driver::CoordinatorError;
 use crate::group::GroupError;
-use crate::metadata::authorizer::refusal_message;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::wire::Text;
 
 impl CoordinatorError {
     pub fn to_code(self) -> ErrorCode {

@@ -8,6 +8,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ottla_base::types::{Offset, ProducerId};
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::heartbeat_request::HeartbeatRequest;
+use ottla_protocol::messages::join_group_request::JoinGroupRequest;
+use ottla_protocol::messages::join_group_response::JoinGroupResponse;
+use ottla_protocol::messages::leave_group_request::MemberIdentity;
+use ottla_protocol::messages::leave_group_response::MemberResponse;
+use ottla_protocol::messages::sync_group_request::SyncGroupRequest;
+use ottla_protocol::messages::sync_group_response::SyncGroupResponse;
+use ottla_protocol::wire::Text;
+
 use self::assigned::settings::MembershipConfig;
 use self::classic::ClassicGroup;
 use self::consumer::ConsumerGroup;
@@ -19,18 +31,7 @@ use self::pending::PendingOffsets;
 use self::record::GroupRecord;
 use self::streams::settings::StreamsConfig;
 use self::uncommitted::UncommittedChanges;
-use crate::metadata::image::MetadataImage;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::heartbeat_request::HeartbeatRequest;
-use crate::protocol::messages::join_group_request::JoinGroupRequest;
-use crate::protocol::messages::join_group_response::JoinGroupResponse;
-use crate::protocol::messages::leave_group_request::MemberIdentity;
-use crate::protocol::messages::leave_group_response::MemberResponse;
-use crate::protocol::messages::sync_group_request::SyncGroupRequest;
-use crate::protocol::messages::sync_group_response::SyncGroupResponse;
-use crate::protocol::wire::Text;
 use crate::runtime::{Context, Record, ReplayError, RequestId, StateMachine, WriteError};
-use crate::types::{Offset, ProducerId};
 
 pub mod admin;
 pub mod assigned;

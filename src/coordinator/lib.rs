@@ -53,15 +53,6 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 
-use ottla_base::{env, types};
-use ottla_client::client;
-use ottla_config::config;
-use ottla_metadata as metadata;
-use ottla_protocol as protocol;
-use ottla_schema::schema;
-use ottla_security as security;
-use ottla_storage::{log, partition};
-
 pub mod delivery;
 pub mod driver;
 mod error_codes;

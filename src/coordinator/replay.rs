@@ -3,12 +3,12 @@
 use std::io;
 
 use bytes::Bytes;
+use ottla_base::types::Offset;
+use ottla_protocol::records::batch::{Batch, BatchError};
+use ottla_protocol::records::control::ControlType;
+use ottla_protocol::records::record::RecordError;
 
-use crate::protocol::records::batch::{Batch, BatchError};
-use crate::protocol::records::control::ControlType;
-use crate::protocol::records::record::RecordError;
 use crate::runtime::{Record, ReplayError, Shard, StateMachine, WriteError};
-use crate::types::Offset;
 
 /// The most bytes of one batch after decompression.
 const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
@@ -95,10 +95,11 @@ impl<S: StateMachine> Replay<S> {
 
 #[cfg(test)]
 mod tests {
+    use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+
     use super::*;
     use crate::group::tests::CONFIG;
     use crate::group::{Groups, record};
-    use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 
     /// Replays this record, and an offset after it.
     fn replay(key: Option<&'static [u8]>) -> Result<(Shard<Groups>, u64), ReplayFailure> {

@@ -10,16 +10,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_base::types::bound::Bound;
+use ottla_base::types::{Instant, Offset, ProducerId, ProducerIdAndEpoch, VerificationGuard};
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::wire::reader::Reader;
+use ottla_protocol::wire::{EncodeError, Text};
+use ottla_storage::log::txn_marker::TxnMarker;
 
-use crate::log::txn_marker::TxnMarker;
 use crate::memory::Growth;
-use crate::metadata::image::MetadataImage;
 use crate::notice::Notice;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::wire::reader::Reader;
-use crate::protocol::wire::{EncodeError, Text};
-use crate::types::bound::Bound;
-use crate::types::{Instant, Offset, ProducerId, ProducerIdAndEpoch, VerificationGuard};
 
 /// A record in a coordinator's partition. The last value of a key is valid. A record without a value
 /// deletes the key.
@@ -183,7 +183,7 @@ pub enum ReplayError {
     #[error("no record type {0}")]
     UnknownType(i16),
     #[error(transparent)]
-    Decode(#[from] crate::protocol::wire::DecodeError),
+    Decode(#[from] ottla_protocol::wire::DecodeError),
 }
 
 /// The current time, on both clocks.

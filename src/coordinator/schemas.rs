@@ -8,18 +8,19 @@
 
 use std::sync::Arc;
 
+use ottla_base::types::Offset;
+use ottla_config::config::schemas::TOPIC;
+use ottla_metadata::authorizer::Access;
+use ottla_metadata::image::MetadataImage;
+use ottla_schema::schema::rest::{Call, Error, Reply, code};
+use ottla_security::audit::Change;
+
 use self::examination::Examination;
 use self::record::{Entry, Mark};
 use self::request::{Request, Route};
 use self::store::Store;
-use crate::config::schemas::TOPIC;
 use crate::memory::Growth;
-use crate::metadata::authorizer::Access;
-use crate::metadata::image::MetadataImage;
 use crate::runtime::{Context, Record, ReplayError, StateMachine, WriteError};
-use crate::schema::rest::{Call, Error, Reply, code};
-use crate::security::audit::Change;
-use crate::types::Offset;
 
 pub mod access;
 mod change;

@@ -8,14 +8,15 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use ottla_base::types::{Offset, TopicId};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::wire::Text;
+
 use self::record::ShareRecord;
 use self::state::{Epochs, NO_LEADER, ShareState, Summary};
 use crate::delivery::stored::{StoredState, UNSET};
 use crate::memory::Growth;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::wire::Text;
 use crate::runtime::{Context, Record, ReplayError, StateMachine, WriteError};
-use crate::types::{Offset, TopicId};
 
 pub mod record;
 pub mod state;

@@ -15,15 +15,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{Instant, Offset, ProducerIdAndEpoch};
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::wire::Text;
+
 use self::partitions::AddPartitions;
 use self::state::{Transaction, TransactionState};
 use crate::memory::Growth;
-use crate::metadata::image::MetadataImage;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::wire::Text;
 use crate::runtime::{Alarm, Context, Record, ReplayError, RequestId, StateMachine, WriteError};
-use crate::types::cold::ColdCollect;
-use crate::types::{Instant, Offset, ProducerIdAndEpoch};
 
 pub mod admin;
 pub mod end;

@@ -9,15 +9,16 @@ use std::net::IpAddr;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use self::table::Table;
-use crate::map::CowMap;
-use crate::protocol::messages::access_control_entry_record::AccessControlEntryRecord;
-use crate::protocol::wire::Text;
-use crate::security::acl::{
+use ottla_base::types::Uuid;
+use ottla_protocol::messages::access_control_entry_record::AccessControlEntryRecord;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::{
     Acl, AclCodes, EVERYBODY, Operation, PatternType, Permission, ResourceType, WILDCARD,
 };
-use crate::security::principal::Principal;
-use crate::types::Uuid;
+use ottla_security::principal::Principal;
+
+use self::table::Table;
+use crate::map::CowMap;
 
 mod table;
 #[cfg(test)]

@@ -5,24 +5,25 @@
 
 use std::sync::Arc;
 
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{BrokerEpoch, DirectoryId, LeaderEpoch, NodeId, TopicId};
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::broker_registration_change_record::BrokerRegistrationChangeRecord;
+use ottla_protocol::messages::clear_elr_record::ClearElrRecord;
+use ottla_protocol::messages::feature_level_record::FeatureLevelRecord;
+use ottla_protocol::messages::partition_change_record::PartitionChangeRecord;
+use ottla_protocol::messages::partition_record::PartitionRecord;
+use ottla_protocol::messages::register_broker_record::RegisterBrokerRecord;
+use ottla_protocol::messages::register_controller_record::RegisterControllerRecord;
+use ottla_protocol::messages::topic_record::TopicRecord;
+use ottla_protocol::wire::EncodeError;
+
 use crate::acls;
 use crate::image::{
     BrokerRegistration, ConfigOverrides, ConfigResource, ControllerRegistration, Endpoint,
     FeatureRange, MetadataImage,
 };
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::messages::broker_registration_change_record::BrokerRegistrationChangeRecord;
-use crate::protocol::messages::clear_elr_record::ClearElrRecord;
-use crate::protocol::messages::feature_level_record::FeatureLevelRecord;
-use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
-use crate::protocol::messages::partition_record::PartitionRecord;
-use crate::protocol::messages::register_broker_record::RegisterBrokerRecord;
-use crate::protocol::messages::register_controller_record::RegisterControllerRecord;
-use crate::protocol::messages::topic_record::TopicRecord;
-use crate::protocol::wire::EncodeError;
 use crate::topic::{DIRECTORY_MIGRATING, LeaderRecoveryState, PartitionRegistration, Topic};
-use crate::types::cold::ColdCollect;
-use crate::types::{BrokerEpoch, DirectoryId, LeaderEpoch, NodeId, TopicId};
 use crate::unmanaged::deep_copy;
 
 #[derive(Debug, PartialEq, thiserror::Error)]

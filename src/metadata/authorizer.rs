@@ -9,15 +9,15 @@ use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwapOption;
+use ottla_base::types::Instant;
+use ottla_config::config::broker::BrokerConfig;
+use ottla_protocol::error::ErrorCode;
+use ottla_security::acl::{Acl, CLUSTER_NAME, Operation, Permission, ResourceType};
+use ottla_security::audit::{Audit, Refusal};
+use ottla_security::principal::Principal;
 
 use crate::acls::{Acls, Finding, Subject};
-use crate::config::broker::BrokerConfig;
 use crate::image::ConfigResource;
-use crate::protocol::error::ErrorCode;
-use crate::security::acl::{Acl, CLUSTER_NAME, Operation, Permission, ResourceType};
-use crate::security::audit::{Audit, Refusal};
-use crate::security::principal::Principal;
-use crate::types::Instant;
 
 /// Kafka asks about this name to learn whether a principal may write to topics that no ACL names.
 const ANY_TOPIC: &str = "hardcode";
@@ -347,9 +347,10 @@ pub fn refusal_message(code: ErrorCode) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::types::Uuid;
+    use ottla_security::acl::PatternType;
+
     use super::*;
-    use crate::security::acl::PatternType;
-    use crate::types::Uuid;
 
     fn access(authorizer: &Arc<Authorizer>, user: &str) -> Access {
         authorizer.access((&Principal::user(user), [10, 0, 0, 1].into()), "Test", Instant::default)

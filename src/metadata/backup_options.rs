@@ -1,9 +1,10 @@
 //! The options of backups and restores on which all nodes must agree. Only the metadata has them. Pure.
 
-use crate::config::store::{
+use ottla_config::config::store::{
     COMPARE_RECORDS, EXCLUDED_TOPICS, RESTORE_ID, RESTORE_PRODUCER_ID_MIN, RESTORE_SOURCES,
     RETENTION_PAUSED, TIERED,
 };
+
 use crate::image::{ConfigResource, MetadataImage};
 use crate::topic::Topic;
 

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::delegation_token_record::DelegationTokenRecord;
+use ottla_protocol::messages::user_scram_credential_record::UserScramCredentialRecord;
+use ottla_security::sasl::scram::Hash;
+
 use crate::map::CowMap;
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::messages::delegation_token_record::DelegationTokenRecord;
-use crate::protocol::messages::user_scram_credential_record::UserScramCredentialRecord;
-use crate::security::sasl::scram::Hash;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Credentials {

@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ottla_base::types::NodeId;
+use ottla_base::types::cold::ColdCollect;
+
 use crate::image::{ConfigResource, MetadataImage};
 use crate::map::MapChange;
 use crate::topic::{PartitionRegistration, Topic};
-use crate::types::NodeId;
-use crate::types::cold::ColdCollect;
 
 /// A topic that was deleted and created again under its name is both removed and added.
 #[derive(Clone, Debug, Default)]

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::config::durability::risk;
+use ottla_base::types::NodeId;
+use ottla_config::config::durability::risk;
+
 use crate::image::{ConfigResource, MetadataImage};
-use crate::types::NodeId;
 
 const NAMED_MAX: usize = 10;
 

@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::Arc;
 
+use ottla_base::types::NodeId;
+use ottla_base::types::cold::ColdCollect;
+
 use crate::delta::{MetadataDelta, PartitionChange};
 use crate::image::{BrokerRegistration, ConfigResource, MetadataImage};
 use crate::topic::{PartitionRegistration, Topic};
-use crate::types::NodeId;
-use crate::types::cold::ColdCollect;
 
 #[cfg(test)]
 mod tests;

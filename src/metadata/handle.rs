@@ -7,11 +7,11 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use ottla_base::types::Offset;
 use tokio::sync::watch;
 
 use crate::delta::MetadataDelta;
 use crate::image::MetadataImage;
-use crate::types::Offset;
 
 /// Reads the published image. This is cheap enough for each request.
 #[derive(Clone)]

@@ -7,15 +7,18 @@ use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use ottla_base::types::address::format_address;
+use ottla_base::types::{
+    BrokerEpoch, DirectoryId, IncarnationId, LeaderEpoch, NodeId, Offset, TopicId,
+};
+use ottla_config::config::alter::ResourceType;
+use ottla_config::config::substitute::Substitute;
+
 use crate::acls::Acls;
-use crate::config::alter::ResourceType;
-use crate::config::substitute::Substitute;
 use crate::credentials::Credentials;
 use crate::map::CowMap;
 use crate::quotas::ClientQuotas;
 use crate::topic::{PartitionRegistration, Topic};
-use crate::types::address::format_address;
-use crate::types::{BrokerEpoch, DirectoryId, IncarnationId, LeaderEpoch, NodeId, Offset, TopicId};
 use crate::unmanaged::UnmanagedRecords;
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -227,7 +230,7 @@ impl MetadataImage {
 
     /// The value of `mirror.source`, if the topic is a mirror.
     pub fn mirror_source(&self, topic: &str) -> Option<&str> {
-        self.topic_config(topic, crate::config::mirror::SOURCE).map(str::trim)
+        self.topic_config(topic, ottla_config::config::mirror::SOURCE).map(str::trim)
     }
 
     /// The dynamic value of an option for `broker`: its own override, or else that of all brokers.

@@ -5,15 +5,16 @@
 
 use std::sync::Arc;
 
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::config_record::ConfigRecord;
+use ottla_protocol::messages::feature_level_record::FeatureLevelRecord;
+use ottla_protocol::messages::producer_ids_record::ProducerIdsRecord;
+use ottla_protocol::messages::topic_record::TopicRecord;
+use ottla_protocol::messages::zk_migration_state_record::ZkMigrationStateRecord;
+use ottla_protocol::wire::Text;
+
 use crate::acls;
 use crate::image::MetadataImage;
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::messages::config_record::ConfigRecord;
-use crate::protocol::messages::feature_level_record::FeatureLevelRecord;
-use crate::protocol::messages::producer_ids_record::ProducerIdsRecord;
-use crate::protocol::messages::topic_record::TopicRecord;
-use crate::protocol::messages::zk_migration_state_record::ZkMigrationStateRecord;
-use crate::protocol::wire::Text;
 use crate::record::{
     METADATA_VERSION, MetadataVersion, controller_record, partition_record, register_record,
 };

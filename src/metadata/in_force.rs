@@ -6,12 +6,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::config::layers::Layers;
-use crate::config::substitute::Substitute;
-use crate::config::topic::TopicConfig;
+use ottla_base::types::cold::ColdCollect;
+use ottla_config::config::layers::Layers;
+use ottla_config::config::substitute::Substitute;
+use ottla_config::config::topic::TopicConfig;
+use ottla_protocol::messages::config_record::ConfigRecord;
+
 use crate::image::{ConfigOverrides, ConfigResource, MetadataImage, Substituted};
-use crate::protocol::messages::config_record::ConfigRecord;
-use crate::types::cold::ColdCollect;
 
 impl MetadataImage {
     /// Replaces all that is stored for `resource`.
@@ -106,11 +107,12 @@ fn prevent_lockout(stored: &ConfigOverrides, substitutes: &mut BTreeMap<Arc<str>
 
 #[cfg(test)]
 mod tests {
+    use ottla_config::config::broker::{BROKER_OPTIONS, BrokerConfig};
+    use ottla_config::config::option::Opt;
+    use ottla_config::config::quota::{QUOTA_OPTIONS, ReplicationQuotas};
+    use ottla_config::config::topic::TOPIC_OPTIONS;
+
     use super::*;
-    use crate::config::broker::{BROKER_OPTIONS, BrokerConfig};
-    use crate::config::option::Opt;
-    use crate::config::quota::{QUOTA_OPTIONS, ReplicationQuotas};
-    use crate::config::topic::TOPIC_OPTIONS;
 
     #[test]
     fn whatever_is_stored_the_options_in_force_can_be_read() {

@@ -1,11 +1,12 @@
 //! Names the stored options, quotas and ACLs that are not in force as they are written, for the
 //! log, the health check and `ottla storage info`. Pure.
 
-use crate::config::substitute::Substitute;
+use ottla_base::types::{NodeId, shell};
+use ottla_config::config::substitute::Substitute;
+use ottla_security::acl::{Acl, Operation, Permission};
+
 use crate::image::{ConfigResource, MetadataImage};
 use crate::quotas::{IP, QuotaEntity, QuotaKind, parse_address};
-use crate::security::acl::{Acl, Operation, Permission};
-use crate::types::{NodeId, shell};
 
 /// Names and values may have 32 KiB each, and a report with several must fit into one string.
 const TEXT_BYTES_MAX: usize = 600;

@@ -10,10 +10,11 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use ottla_base::types::cold::ColdCollect;
+use ottla_protocol::messages::client_quota_record::{ClientQuotaRecord, EntityData};
+use ottla_protocol::wire::Text;
+
 use crate::map::CowMap;
-use crate::protocol::messages::client_quota_record::{ClientQuotaRecord, EntityData};
-use crate::protocol::wire::Text;
-use crate::types::cold::ColdCollect;
 
 pub const USER: &str = "user";
 pub const CLIENT_ID: &str = "client-id";

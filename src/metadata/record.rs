@@ -2,22 +2,22 @@
 //! metadata.version allows. Pure.
 
 use bytes::Bytes;
+use ottla_base::types::{NodeId, TopicId};
+use ottla_protocol::messages::broker_registration_change_record::BrokerRegistrationChangeRecord;
+use ottla_protocol::messages::partition_record::PartitionRecord;
+use ottla_protocol::messages::register_broker_record::{
+    BrokerEndpoint, BrokerFeature, RegisterBrokerRecord,
+};
+use ottla_protocol::messages::register_controller_record::{
+    ControllerEndpoint, ControllerFeature, RegisterControllerRecord,
+};
+use ottla_protocol::messages::{MetadataRecord, encode_metadata_record};
+use ottla_protocol::wire::{EncodeError, Text};
 
 use crate::image::{
     BrokerRegistration, ControllerRegistration, Endpoint, FeatureRange, MetadataImage,
 };
-use crate::protocol::messages::broker_registration_change_record::BrokerRegistrationChangeRecord;
-use crate::protocol::messages::partition_record::PartitionRecord;
-use crate::protocol::messages::register_broker_record::{
-    BrokerEndpoint, BrokerFeature, RegisterBrokerRecord,
-};
-use crate::protocol::messages::register_controller_record::{
-    ControllerEndpoint, ControllerFeature, RegisterControllerRecord,
-};
-use crate::protocol::messages::{MetadataRecord, encode_metadata_record};
-use crate::protocol::wire::{EncodeError, Text};
 use crate::topic::PartitionRegistration;
-use crate::types::{NodeId, TopicId};
 
 pub const METADATA_VERSION: &str = "metadata.version";
 
@@ -246,8 +246,8 @@ mod tests {
 
     #[test]
     fn a_registration_tells_of_zookeeper_from_the_level_that_can() {
-        use crate::protocol::messages::decode_metadata_record;
-        use crate::protocol::messages::register_broker_record::RegisterBrokerRecord;
+        use ottla_protocol::messages::decode_metadata_record;
+        use ottla_protocol::messages::register_broker_record::RegisterBrokerRecord;
         let migrating = RegisterBrokerRecord { is_migrating_zk_broker: true, ..Default::default() };
         for (level, is_migrating_zk_broker) in [(7, false), (8, true)] {
             let bytes = encode(&migrating.clone().into(), MetadataVersion(level)).unwrap();

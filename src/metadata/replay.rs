@@ -4,14 +4,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ottla_base::types::Offset;
+use ottla_protocol::messages::{MetadataRecord, decode_metadata_record};
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::record::RecordError;
+use ottla_protocol::wire::DecodeError;
 
 use crate::apply::ApplyError;
 use crate::image::{MetadataImage, Provenance};
-use crate::protocol::messages::{MetadataRecord, decode_metadata_record};
-use crate::protocol::records::batch::Batch;
-use crate::protocol::records::record::RecordError;
-use crate::protocol::wire::DecodeError;
-use crate::types::Offset;
 
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,7 @@
 //! What the metadata says about the schema registry. Pure.
 
-use crate::config::schemas::{OWNER, SchemaRules, TOPIC};
+use ottla_config::config::schemas::{OWNER, SchemaRules, TOPIC};
+
 use crate::image::{ConfigResource, MetadataImage};
 
 impl MetadataImage {

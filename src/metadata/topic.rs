@@ -3,8 +3,9 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
+use ottla_base::types::{DirectoryId, LeaderEpoch, NodeId, TopicId};
+
 use crate::map::CowMap;
-use crate::types::{DirectoryId, LeaderEpoch, NodeId, TopicId};
 
 /// The longest name of a topic, in characters.
 pub const NAME_LEN_MAX: usize = 249;

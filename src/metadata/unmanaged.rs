@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::protocol::wire::reader::Reader;
-use crate::protocol::wire::writer::Writer;
-use crate::protocol::wire::{EncodeError, Message};
+use ottla_protocol::wire::reader::Reader;
+use ottla_protocol::wire::writer::Writer;
+use ottla_protocol::wire::{EncodeError, Message};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct UnmanagedRecords {

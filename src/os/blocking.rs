@@ -74,7 +74,7 @@ impl BlockingCalls {
     }
 
     pub fn run<R>(self: &Arc<Self>, call: impl FnOnce() -> R) -> R {
-        crate::env::nonblocking::assert_may_block();
+        ottla_base::env::nonblocking::assert_may_block();
         // Other threads than workers may block, and a single worker has nobody to take over.
         if self.slots.is_empty() || IS_IN_CALL.get() {
             return call();

@@ -9,11 +9,11 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use ottla_base::types::Instant;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use self::rule::{Admission, BulkRule, SmallSync};
-use crate::types::Instant;
 
 mod rule;
 

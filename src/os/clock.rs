@@ -3,8 +3,8 @@
 use std::future::Future;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::env::clock::Clock;
-use crate::types::Instant;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::Instant;
 
 #[derive(Clone, Debug)]
 pub struct TokioClock {
@@ -45,8 +45,9 @@ impl Clock for TokioClock {
 mod tests {
     use std::time::Duration;
 
+    use ottla_base::env::clock::Elapsed;
+
     use super::*;
-    use crate::env::clock::Elapsed;
 
     #[tokio::test]
     async fn a_sleep_never_ends_early() {

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use bytes::{Bytes, BytesMut};
+use ottla_base::env::disk::{Disk, Entry, File, Open, SleepingCalls, Space, write_zeroes};
 use tokio::runtime;
 
 use super::files::{CloseRecent, Files, Handle};
 use super::lock::TokioLock;
 use super::sys::{NATIVE, Source, System, is_missing};
 use super::transfer::{self, ReadCall, WriteCall};
-use crate::env::disk::{Disk, Entry, File, Open, SleepingCalls, Space, write_zeroes};
 
 /// The size of the first read. Most small files are not longer.
 const SMALL_BYTES: u32 = 512;

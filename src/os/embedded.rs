@@ -122,8 +122,9 @@ mod tests {
     use std::sync::mpsc;
     use std::time::Duration;
 
+    use ottla_base::env::{Env, Task};
+
     use super::*;
-    use crate::env::{Env, Task};
 
     #[test]
     fn a_task_that_panics_is_reported_and_one_that_is_aborted_is_not() {

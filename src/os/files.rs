@@ -19,14 +19,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsStr;
-use std::fs;
-use std::io;
 use std::ops::{Bound, Range};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock, RwLock, RwLockWriteGuard, Weak};
+use std::{fs, io};
 
+use ottla_base::env::disk::Open;
 use rustix::io::Errno;
 use tokio::runtime;
 
@@ -35,7 +35,6 @@ use super::WorkerThreads;
 use super::blocking::BlockingCalls;
 use super::permits::Permits;
 use super::sys::System;
-use crate::env::disk::Open;
 
 mod discard;
 mod eviction;

@@ -6,13 +6,13 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, ready};
 
+use ottla_base::env::net::Closer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
 use super::sys::System;
 use super::tls::Session;
-use crate::env::net::Closer;
 
 #[derive(Debug)]
 pub struct TokioReader(pub(super) Half<Arc<Mutex<OwnedReadHalf>>>);

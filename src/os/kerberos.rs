@@ -7,7 +7,8 @@ use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::io;
 use std::ptr::{null, null_mut};
 
-use crate::env::kerberos::{Context, Identity, Kerberos};
+use ottla_base::env::kerberos::{Context, Identity, Kerberos};
+
 use crate::exit_guard::enter_library;
 
 type Handle = *mut c_void;

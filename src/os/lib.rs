@@ -1,7 +1,7 @@
 //! The real world: the operating system, tokio's multi-threaded runtime, and the object stores.
 //!
 //! [`TokioEnv`] is the `Env` of production. The package `ottla` has this crate as
-//! `ottla::env::tokio`. The simulator shares only `bulk` and `transfer`, so only tests on a real
+//! `ottla_os`. The simulator shares only `bulk` and `transfer`, so only tests on a real
 //! system cover the rest.
 //!
 //! # Invariants
@@ -29,8 +29,8 @@
 //!
 //! ```
 //! # mod ottla { pub mod env { pub use {ottla_base::env::*, ottla_os as tokio}; } }
-//! use ottla::env::Env;
-//! use ottla::env::tokio::TokioEnv;
+//! use ottla_base::env::Env;
+//! use ottla_os::TokioEnv;
 //!
 //! let runtime = TokioEnv::runtime()?;
 //! let env = TokioEnv::new(runtime.handle().clone());
@@ -48,7 +48,9 @@ use std::future::Future;
 use std::io;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use ottla_base::{env, types};
+use ottla_base::env::erased::{AnyValue, AnyWork, downcast_result};
+use ottla_base::env::store::{Store, StoreError, StoreOptions};
+use ottla_base::env::{Env, Task};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::AbortHandle;
 
@@ -59,9 +61,6 @@ use self::halves::TokioWriter;
 use self::net::TokioNet;
 use self::spare_worker::SpareWorker;
 use self::sys::{NATIVE, System};
-use crate::env::erased::{AnyValue, AnyWork, downcast_result};
-use crate::env::store::{Store, StoreError, StoreOptions};
-use crate::env::{Env, Task};
 
 mod blocking;
 pub mod bulk;
@@ -236,15 +235,15 @@ impl Env for TokioEnv {
     }
 
     #[cfg(feature = "gssapi")]
-    fn kerberos(&self) -> Option<crate::env::kerberos::Library> {
-        Some(crate::env::kerberos::Library(&kerberos::SystemKerberos))
+    fn kerberos(&self) -> Option<ottla_base::env::kerberos::Library> {
+        Some(ottla_base::env::kerberos::Library(&kerberos::SystemKerberos))
     }
 
-    fn loggers(&self) -> Option<&dyn crate::env::loggers::Loggers> {
+    fn loggers(&self) -> Option<&dyn ottla_base::env::loggers::Loggers> {
         loggers::installed()
     }
 
-    fn usage(&self) -> Option<crate::env::usage::Usage> {
+    fn usage(&self) -> Option<ottla_base::env::usage::Usage> {
         Some(usage::measure(&self.0.runtime, self.0.disk.blocking_calls().spare.get()))
     }
 
@@ -439,8 +438,9 @@ mod tests {
     use std::sync::{Barrier, Mutex, mpsc};
     use std::time::Duration;
 
+    use ottla_base::env::disk::{Disk, File, Open};
+
     use super::*;
-    use crate::env::disk::{Disk, File, Open};
 
     #[tokio::test]
     async fn long_work_holds_up_no_sync_and_takes_no_more_than_the_cores() {

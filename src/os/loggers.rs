@@ -2,7 +2,7 @@
 
 use std::sync::OnceLock;
 
-use crate::env::loggers::Loggers;
+use ottla_base::env::loggers::Loggers;
 
 static LOGGERS: OnceLock<&'static dyn Loggers> = OnceLock::new();
 

@@ -7,6 +7,7 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Weak;
 use std::time::Duration;
 
+use ottla_base::env::net::{Closer, Conn, Listener, Net, TlsClient, TlsServer};
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -14,7 +15,6 @@ use super::files::Files;
 use super::halves::{Half, TokioReader, TokioWriter};
 use super::resolver::Resolver;
 use super::tls::Session;
-use crate::env::net::{Closer, Conn, Listener, Net, TlsClient, TlsServer};
 
 /// Connections the kernel keeps for us until we accept them; it may allow fewer
 /// (`net.core.somaxconn`).

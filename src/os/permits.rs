@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use ottla_base::env::disk::SleepingCalls;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use super::bulk::BulkBudget;
 use super::calls::Calls;
 use super::offload;
-use crate::env::disk::SleepingCalls;
 
 const THREADS_MAX: usize = 32;
 

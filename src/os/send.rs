@@ -8,13 +8,13 @@ use std::io;
 use std::os::fd::AsFd;
 
 use bytes::BytesMut;
+use ottla_base::env::disk::File;
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 
 use super::disk::TokioFile;
 use super::halves::TokioWriter;
 use super::tls::WRITE_BYTES_MAX;
-use crate::env::disk::File;
 
 /// The most bytes in one call, because the other tasks of the thread wait meanwhile.
 const SEND_BYTES_MAX: u64 = 1 << 20;

@@ -2,10 +2,10 @@
 
 use std::sync::{Arc, OnceLock};
 
+use ottla_base::env::store::{Store, StoreError, StoreOptions};
 use tokio::runtime::Handle;
 
 use self::cloud::{CloudStore, Provider};
-use crate::env::store::{Store, StoreError, StoreOptions};
 
 mod azure;
 mod cloud;

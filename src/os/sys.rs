@@ -12,10 +12,9 @@ use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use ottla_base::env::disk::Entry;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal};
-
-use crate::env::disk::Entry;
 
 #[cfg(target_os = "linux")]
 mod linux;

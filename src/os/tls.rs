@@ -7,12 +7,11 @@ use std::io::{self, BufRead, IoSlice, Write};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, ready};
 
+use ottla_base::env::net::{TlsClient, TlsServer};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, Connection, ServerConnection};
 use tokio::io::ReadBuf;
 use tokio::net::TcpStream;
-
-use crate::env::net::{TlsClient, TlsServer};
 
 /// The most bytes that are encrypted at a time. So much waits in memory while the peer does not read.
 pub(super) const WRITE_BYTES_MAX: usize = 256 << 10;

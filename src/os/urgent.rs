@@ -47,10 +47,11 @@ mod tests {
     use std::sync::{Arc, Barrier, mpsc};
     use std::time::Duration;
 
+    use ottla_base::env::Env;
+    use ottla_base::env::clock::Clock;
+    use ottla_base::env::disk::Disk;
+
     use crate::TokioEnv;
-    use crate::env::Env;
-    use crate::env::clock::Clock;
-    use crate::env::disk::Disk;
 
     #[test]
     fn an_urgent_task_runs_while_all_workers_are_taken_and_a_disk_hangs() {

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use ottla_base::env::usage::Usage;
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::Handle;
 
 use super::spare_worker::SpareWorker;
 use super::sys::NATIVE;
-use crate::env::usage::Usage;
 
 pub(super) fn measure(runtime: &Handle, spare: Option<&SpareWorker>) -> Usage {
     let (metrics, cpu) = (runtime.metrics(), clock_gettime(ClockId::ProcessCPUTime));

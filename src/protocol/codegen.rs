@@ -116,7 +116,7 @@ const USES: &str = "    use crate::wire::reader::Reader;
     use crate::wire::{
         DecodeError, EncodeError, Kind, Message, Nullable, Records, Request, Text, Value,
     };
-    use crate::types::{DirectoryId, IncarnationId, TopicId, Uuid};
+    use ottla_base::types::{DirectoryId, IncarnationId, TopicId, Uuid};
     use bytes::Bytes;
 ";
 

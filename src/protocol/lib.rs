@@ -24,9 +24,9 @@
 //!
 //! ```
 //! # mod ottla { pub use ottla_protocol as protocol; }
-//! use ottla::protocol::frame::{RequestFrame, encode_request};
-//! use ottla::protocol::messages::heartbeat_request::HeartbeatRequest;
-//! use ottla::protocol::wire::writer::Writer;
+//! use ottla_protocol::frame::{RequestFrame, encode_request};
+//! use ottla_protocol::messages::heartbeat_request::HeartbeatRequest;
+//! use ottla_protocol::wire::writer::Writer;
 //!
 //! let request = HeartbeatRequest { group_id: "billing".into(), ..Default::default() };
 //! let version = 4;
@@ -42,8 +42,6 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
-
-use ottla_base::types;
 
 pub mod acknowledge;
 pub mod api;

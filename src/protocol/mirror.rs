@@ -4,11 +4,11 @@
 //! pause for the quota, and one error code for each partition, in the same order.
 
 use bytes::Bytes;
+use ottla_base::types::{ProducerId, TopicId};
 
 use crate::error::ErrorCode;
 use crate::frame::RequestFrame;
 use crate::records::batch::{Batch, BatchHeader, NONE};
-use crate::types::{ProducerId, TopicId};
 use crate::wire::reader::Reader;
 use crate::wire::writer::Writer;
 use crate::wire::{DecodeError, EncodeError, Text};

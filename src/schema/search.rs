@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cel::{Context, ExecutionError, IdedExpr, Value};
+use ottla_protocol::records::record::Record;
 
 use self::compare::{Met, mismatch};
 use self::compile::Compiler;
 use self::fields::{Fields, Slots};
 use self::text::Words;
-use crate::protocol::records::record::Record;
 use crate::schema::branches::RecordBranches;
 use crate::schema::decoder::Wanted;
 use crate::schema::model::Selection;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::IpAddr;
 
-use crate::protocol::error::ErrorCode;
+use ottla_protocol::error::ErrorCode;
 
 /// As a literal name or a host it matches all.
 pub const WILDCARD: &str = "*";

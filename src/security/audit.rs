@@ -9,11 +9,11 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use ottla_base::info;
+use ottla_base::types::Instant;
 use tokio::sync::Notify;
 
 use crate::budget::{AUDIT_LINES, Spender};
 use crate::principal::Principal;
-use crate::types::Instant;
 
 /// How long the repeats of a refusal are counted before their line is written.
 pub const INTERVAL: Duration = Duration::from_secs(10);

@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use ottla_base::types::{Instant, TopicId};
+use ottla_config::config::listener::ListenerRole;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::principal::Principal;
-use crate::config::listener::ListenerRole;
-use crate::types::{Instant, TopicId};
 
 /// Messages of a login above 8 KiB.
 pub const LARGE_LOGIN_FRAMES: Limit = Limit { all: 48, each: 16 };

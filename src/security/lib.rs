@@ -18,10 +18,6 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 
-use ottla_base::{env, types};
-use ottla_config::config;
-use ottla_protocol as protocol;
-
 pub mod acl;
 pub mod audit;
 pub mod budget;

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use crate::protocol::messages::default_principal_data::DefaultPrincipalData;
-use crate::protocol::wire::Text;
+use ottla_protocol::messages::default_principal_data::DefaultPrincipalData;
+use ottla_protocol::wire::Text;
 
 /// The type of every principal that a login or a certificate gives.
 pub const USER: &str = "User";

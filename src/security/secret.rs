@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 ///
 /// ```compile_fail,E0369
 /// # mod ottla { pub use ottla_security as security; }
-/// use ottla::security::secret::Secret;
+/// use ottla_security::secret::Secret;
 /// let _ = Secret::new("a") == Secret::new("b");
 /// ```
 #[derive(Clone, Default)]

@@ -1,5 +1,6 @@
 //! No message quotes a secret, however its file is mangled.
 
+use ottla_config::config::builder::ConfigBuilder;
 use proptest::prelude::{ProptestConfig, any, prop_assert, proptest};
 use proptest::sample::Index;
 use proptest::test_runner::RngSeed;
@@ -8,7 +9,6 @@ use super::sasl::jaas::JaasFile;
 use super::sasl::settings::ListenerSettings;
 use super::tls::Credentials;
 use super::tls::settings::TlsSettings;
-use crate::config::builder::ConfigBuilder;
 
 /// `@` stands for the secret.
 const PROPERTIES: &str = r#"log.dirs=/data

@@ -12,6 +12,14 @@ use std::time::Duration;
 
 use hyper::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderValue, REFERRER_POLICY};
 use hyper::{Method, StatusCode};
+use ottla_base::env::erased::Boxed;
+use ottla_base::types::Instant;
+use ottla_broker::api::console::{Call, Reply};
+use ottla_client::client::CallError;
+use ottla_client::client::envelope::Caller;
+use ottla_security::acl::{Operation, ResourceType};
+use ottla_security::budget::{self, Budget, Spender};
+use ottla_security::principal::Principal;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -21,16 +29,8 @@ use self::memory::Account;
 use self::parameters::Parameters;
 use self::problem::{Outcome, Problem};
 use self::sessions::{Proof, Sessions, User};
-use crate::api::console::{Call, Reply};
-use crate::client::CallError;
-use crate::client::envelope::Caller;
-use crate::env::erased::Boxed;
 use crate::http::gate::Gate;
 use crate::http::message::{self, Body, Request, Response};
-use crate::security::acl::{Operation, ResourceType};
-use crate::security::budget::{self, Budget, Spender};
-use crate::security::principal::Principal;
-use crate::types::Instant;
 
 mod access;
 mod brokers;

@@ -2,10 +2,10 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+use ottla_base::env::erased::Boxed;
+use ottla_config::config::builder::StartupConfig;
 use ottla_os::TokioEnv;
 
-use crate::config::builder::StartupConfig;
-use crate::env::erased::Boxed;
 use crate::server::monitor::Supervisor;
 use crate::server::node::{Ready, RunError, run_supervised};
 

@@ -7,17 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ottla_base::debug;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::erased::net::{DynConn, DynListener};
+use ottla_base::env::net::{Conn, Listener};
+use ottla_base::env::{Env, Task};
+use ottla_metadata::authorizer::Authorizer;
 
 use self::activity::{Activity, Connections, TICK};
 use self::handshake::{Accepted, Handshakes};
 use self::message::Peer;
 use self::router::Router;
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
-use crate::env::erased::net::{DynConn, DynListener};
-use crate::env::net::{Conn, Listener};
-use crate::env::{Env, Task};
-use crate::metadata::authorizer::Authorizer;
 
 mod activity;
 mod connection;

@@ -50,18 +50,6 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 
-use ottla_admin as admin;
-use ottla_base::{env, metrics, types};
-use ottla_broker::{api, broker, coordination, peers, queues, tiers};
-use ottla_client::client;
-use ottla_config::config;
-use ottla_controller::{controller, quorum};
-use ottla_metadata as metadata;
-use ottla_protocol as protocol;
-use ottla_schema::{schema, search};
-use ottla_security as security;
-use ottla_storage::{directory, log, partition, remote};
-
 mod console;
 #[deny(missing_docs)]
 mod embed;

@@ -8,9 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex};
 
+use ottla_base::env::disk::{Disk, lock_of_writers};
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::nonblocking::{NodeGuard, NodeMutex};
+use ottla_base::types::Offset;
+use ottla_base::types::partition_map::PartitionMap;
 use ottla_base::{debug, warn};
+use ottla_config::config::broker::BrokerConfig;
 
-use crate::config::broker::BrokerConfig;
 use crate::directory::condition::DiskCondition;
 use crate::directory::error::{DirectoryError, io_error};
 use crate::directory::files::{DirectoryFiles, StoredOffsets};
@@ -20,11 +25,6 @@ use crate::directory::metadata_offset::MetadataOffsetFile;
 use crate::directory::name::{LogState, TopicPartition};
 use crate::directory::offset_checkpoint::{CheckpointOffsets, OffsetCheckpoint, Offsets};
 use crate::directory::reserve::ReserveUse;
-use crate::env::disk::{Disk, lock_of_writers};
-use crate::env::erased::DynEnv;
-use crate::env::nonblocking::{NodeGuard, NodeMutex};
-use crate::types::Offset;
-use crate::types::partition_map::PartitionMap;
 
 mod batch_sync;
 pub mod condition;

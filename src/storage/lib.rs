@@ -85,11 +85,6 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 
-use ottla_base::{env, metrics, types};
-use ottla_config::config;
-use ottla_metadata as metadata;
-use ottla_protocol as protocol;
-
 pub mod directory;
 pub mod log;
 pub mod partition;

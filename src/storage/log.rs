@@ -16,10 +16,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::env::disk::File;
+use ottla_base::env::{Branches, Env, FileOf};
+use ottla_base::types::bound::{Bound, Work};
+use ottla_base::types::{Instant, LeaderEpoch, Offset};
 use serde::{Deserialize, Serialize};
 
-use crate::env::disk::File;
-use crate::env::{Branches, Env, FileOf};
 use crate::log::checkpoint::{
     CompletedCheckpoint, LEADER_EPOCH_FILE, LogCheckpoint, PendingCheckpoint,
 };
@@ -39,8 +41,6 @@ use crate::log::small_appends::{SmallFlush, Unflushed};
 use crate::log::timestamp_lookup::TimestampLookup;
 use crate::log::truncate::{PreparedTruncation, TruncateError, Truncation};
 use crate::log::write_error::is_out_of_resources;
-use crate::types::bound::{Bound, Work};
-use crate::types::{Instant, LeaderEpoch, Offset};
 
 mod active_segment;
 pub mod append;

@@ -9,29 +9,30 @@
 //! `packed` has the lock, and makes the state of an idle partition small.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::future::poll_fn;
-use std::io;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll};
+use std::{fmt, io};
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::erased::disk::DynFile;
+use ottla_base::env::probe::Cause;
+use ottla_base::types::bound::Bound;
+use ottla_base::types::{BrokerEpoch, NodeId, Offset, TopicId, TopicIdPartition};
+use ottla_config::config::topic::TopicConfig;
+use ottla_metadata::topic::PartitionRegistration;
 use tokio::sync::RwLock;
 
-use crate::config::topic::TopicConfig;
 use crate::directory::condition::DiskCondition;
 use crate::directory::flusher::{DirectoryOffline, FlushFlags, Flushable, Flusher};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
-use crate::env::erased::disk::DynFile;
-use crate::env::probe::Cause;
 use crate::log::Log;
 use crate::log::flush_batch::FlushBatch;
 use crate::log::small_appends::Unflushed;
 use crate::log::write_error::WriteError;
 use crate::log::writeback::{SegmentPrefix, Writeback};
-use crate::metadata::topic::PartitionRegistration;
 use crate::partition::changes::ChangedPartitions;
 use crate::partition::corruption::ReportedSegments;
 use crate::partition::cut::CutGate;
@@ -44,8 +45,6 @@ use crate::partition::tier::RemoteState;
 use crate::partition::unknown_producers::UnknownProducers;
 use crate::partition::verification::Verifications;
 use crate::partition::waiters::{WaiterId, Waiters};
-use crate::types::bound::Bound;
-use crate::types::{BrokerEpoch, NodeId, Offset, TopicId, TopicIdPartition};
 
 mod blocked;
 pub mod changes;

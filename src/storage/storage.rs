@@ -10,15 +10,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwap;
+use ottla_base::env::erased::{DynEnv, DynTask};
+use ottla_base::types::NodeId;
+use ottla_config::config::settings::Settings;
+use ottla_metadata::handle::MetadataHandle;
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::topic::Topic;
 
-use crate::config::settings::Settings;
 use crate::directory::LogDirectory;
 use crate::directory::name::TopicPartition;
 use crate::directory::startup::LogDirectories;
-use crate::env::erased::{DynEnv, DynTask};
-use crate::metadata::handle::MetadataHandle;
-use crate::metadata::image::MetadataImage;
-use crate::metadata::topic::Topic;
 use crate::partition::Partition;
 use crate::partition::cut::CutGate;
 use crate::partition::isr_changes::IsrChanges;
@@ -28,7 +29,6 @@ use crate::storage::ended_epochs::EndedEpochs;
 use crate::storage::quarantine::StrayLog;
 use crate::storage::replicas::Replicas;
 use crate::storage::throttle::ReplicationThrottle;
-use crate::types::NodeId;
 
 mod apply;
 mod checkpoint;

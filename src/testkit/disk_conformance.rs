@@ -7,8 +7,7 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::path::Path;
 
 use bytes::BytesMut;
-
-use crate::env::disk::{Disk, File, Open};
+use ottla_base::env::disk::{Disk, File, Open};
 
 pub async fn check<D: Disk>(disk: &D, root: &Path) {
     let directory = |name: &str| {

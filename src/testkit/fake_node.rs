@@ -3,21 +3,21 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-use crate::env::Env;
-use crate::env::net::{Conn, Listener, Net};
-use crate::memory::MemoryEnv;
-use crate::memory::net::MemoryConn;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::frame::{RequestFrame, encode_response};
-use crate::protocol::messages::api_versions_request::ApiVersionsRequest;
-use crate::protocol::messages::api_versions_response::{
+use ottla_base::env::Env;
+use ottla_base::env::net::{Conn, Listener, Net};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::frame::{RequestFrame, encode_response};
+use ottla_protocol::messages::api_versions_request::ApiVersionsRequest;
+use ottla_protocol::messages::api_versions_response::{
     ApiVersion, ApiVersionsResponse, SupportedFeatureKey,
 };
-use crate::protocol::messages::response_header::ResponseHeader;
-use crate::protocol::wire::writer::Writer;
+use ottla_protocol::messages::response_header::ResponseHeader;
+use ottla_protocol::wire::writer::Writer;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::memory::MemoryEnv;
+use crate::memory::net::MemoryConn;
 
 pub const CLUSTER: &str = "ours";
 

@@ -18,9 +18,6 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use ottla_base::{env, types};
-use ottla_protocol as protocol;
-
 pub mod disk_conformance;
 pub mod fake_node;
 pub mod memory;

@@ -9,14 +9,14 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::{Bytes, BytesMut};
+use ottla_base::env::disk::{Disk, Entry, File, Open, SleepingCalls, Space};
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::{Env, Task};
 use ottla_os::TokioEnv;
 
 use self::clock::{ManualClock, MemoryClock};
 use self::net::MemoryNet;
 use self::scheduler::Process;
-use crate::env::disk::{Disk, Entry, File, Open, SleepingCalls, Space};
-use crate::env::erased::DynEnv;
-use crate::env::{Env, Task};
 
 pub mod clock;
 mod env;

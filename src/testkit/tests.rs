@@ -3,16 +3,16 @@
 use std::io::IoSlice;
 use std::path::Path;
 
+use ottla_base::env::Env;
+use ottla_base::env::disk::{Disk, File, Open};
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::net::{Conn, Listener, Net};
 use ottla_os::TokioEnv;
 use tokio::io::AsyncReadExt;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use crate::disk_conformance as conformance;
-use crate::env::Env;
-use crate::env::disk::{Disk, File, Open};
-use crate::env::erased::DynEnv;
-use crate::env::net::{Conn, Listener, Net};
 use crate::memory::MemoryEnv;
 
 fn real_env() -> DynEnv {

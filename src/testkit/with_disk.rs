@@ -2,12 +2,11 @@
 
 use std::future::Future;
 
+use ottla_base::env::Env;
+use ottla_base::env::disk::Disk;
 use ottla_os::clock::TokioClock;
 use ottla_os::net::TokioNet;
 use ottla_os::{TokioEnv, TokioTask};
-
-use crate::env::Env;
-use crate::env::disk::Disk;
 
 #[derive(Clone)]
 pub struct WithDisk<D> {

@@ -3,7 +3,6 @@
 
 use std::io;
 
-use ottla_admin as admin;
 use ottla_client::client::offsets::Partitions;
 use ottla_client::client::{CallError, Topic};
 use ottla_protocol::error::ErrorCode;
@@ -90,20 +89,22 @@ pub trait OrFail<T> {
     fn or_fail(self, what: &str) -> Result<T, Failure>;
 }
 
-impl<T> OrFail<T> for Result<T, admin::Error> {
+impl<T> OrFail<T> for Result<T, ottla_admin::Error> {
     fn or_fail(self, what: &str) -> Result<T, Failure> {
         self.map_err(|error| not_done(what, error))
     }
 }
 
-pub fn not_done(what: &str, error: admin::Error) -> Failure {
+pub fn not_done(what: &str, error: ottla_admin::Error) -> Failure {
     let (code, why) = match error {
-        admin::Error::Call { source, .. } => return failed(what)(source),
-        admin::Error::Refused { code, message } => return refused(what, code, message.as_ref()),
-        admin::Error::NotFound(why) => (NOT_FOUND, why),
-        admin::Error::Conflict(why) => (CONFLICT, why),
-        admin::Error::Unavailable(why) => (NO_ANSWER, why),
-        admin::Error::NotAllowed(why) => (NOT_ALLOWED, why),
+        ottla_admin::Error::Call { source, .. } => return failed(what)(source),
+        ottla_admin::Error::Refused { code, message } => {
+            return refused(what, code, message.as_ref());
+        }
+        ottla_admin::Error::NotFound(why) => (NOT_FOUND, why),
+        ottla_admin::Error::Conflict(why) => (CONFLICT, why),
+        ottla_admin::Error::Unavailable(why) => (NO_ANSWER, why),
+        ottla_admin::Error::NotAllowed(why) => (NOT_ALLOWED, why),
     };
     Failure::Request { code, line: format!("{what}: {why}") }
 }

@@ -1,9 +1,9 @@
 //! The API of the web console, its guard and its login.
 
-use ottla::client::group::assignor::encode_assignment;
-use ottla::protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
-use ottla::protocol::messages::sync_group_request::{SyncGroupRequest, SyncGroupRequestAssignment};
-use ottla::protocol::wire::Text;
+use ottla_client::client::group::assignor::encode_assignment;
+use ottla_protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
+use ottla_protocol::messages::sync_group_request::{SyncGroupRequest, SyncGroupRequestAssignment};
+use ottla_protocol::wire::Text;
 use serde_json::json;
 
 use super::harness::{ADMIN, Machine, OPEN_ACLS, Response};

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use ottla::protocol::messages::api_versions_request::ApiVersionsRequest;
-use ottla::protocol::messages::metadata_request::MetadataRequest;
+use ottla_protocol::messages::api_versions_request::ApiVersionsRequest;
+use ottla_protocol::messages::metadata_request::MetadataRequest;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 
 use super::harness::{ADMIN, Machine, OPEN_ACLS, SECURE_NODE, scram};

@@ -8,15 +8,15 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use flate2::read::GzDecoder;
-use ottla::env::disk::File;
-use ottla::env::tokio::TokioEnv;
-use ottla::log::partition_metadata::{self, PARTITION_METADATA_FILE};
-use ottla::log::read::ReadRequest;
-use ottla::log::recovery::{CheckpointState, RecoveryReport};
-use ottla::log::{Log, LogConfig};
-use ottla::protocol::records::batch::Batch;
-use ottla::protocol::records::control::ControlType;
-use ottla::types::Offset;
+use ottla_base::env::disk::File;
+use ottla_base::types::Offset;
+use ottla_os::TokioEnv;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::control::ControlType;
+use ottla_storage::log::partition_metadata::{self, PARTITION_METADATA_FILE};
+use ottla_storage::log::read::ReadRequest;
+use ottla_storage::log::recovery::{CheckpointState, RecoveryReport};
+use ottla_storage::log::{Log, LogConfig};
 use serde_json::Value;
 
 const NOW_MS: i64 = 1_800_000_000_000;

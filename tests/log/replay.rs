@@ -5,13 +5,13 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use ottla::env::tokio::TokioEnv;
-use ottla::log::checksums::CHECKSUMS_FILE;
-use ottla::log::flush_batch::FlushBatch;
-use ottla::log::partition_metadata::{self, PARTITION_METADATA_FILE};
-use ottla::log::recovery::CheckpointState;
-use ottla::log::{Log, LogConfig, checkpoint};
-use ottla::types::LeaderEpoch;
+use ottla_base::types::LeaderEpoch;
+use ottla_os::TokioEnv;
+use ottla_storage::log::checksums::CHECKSUMS_FILE;
+use ottla_storage::log::flush_batch::FlushBatch;
+use ottla_storage::log::partition_metadata::{self, PARTITION_METADATA_FILE};
+use ottla_storage::log::recovery::CheckpointState;
+use ottla_storage::log::{Log, LogConfig, checkpoint};
 
 use super::golden::{Golden, consume, files};
 

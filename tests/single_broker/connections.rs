@@ -7,17 +7,17 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ottla::client::ClientOptions;
-use ottla::client::pool::ConnectionPool;
-use ottla::env::tokio::TokioEnv;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::fetch_request::FetchRequest;
-use ottla::protocol::messages::incremental_alter_configs_request::{
+use ottla_client::client::ClientOptions;
+use ottla_client::client::pool::ConnectionPool;
+use ottla_os::TokioEnv;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::fetch_request::FetchRequest;
+use ottla_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
-use ottla::protocol::messages::metadata_request::MetadataRequest;
-use ottla::protocol::messages::produce_request::ProduceRequest;
-use ottla::protocol::wire::Text;
+use ottla_protocol::messages::metadata_request::MetadataRequest;
+use ottla_protocol::messages::produce_request::ProduceRequest;
+use ottla_protocol::wire::Text;
 
 use super::harness::calls::{
     FETCH, METADATA, PRODUCE, batch, code, expect_service, fetch_request, only_partition,

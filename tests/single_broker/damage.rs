@@ -6,8 +6,8 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
-use ottla::directory::error::DirectoryError;
-use ottla::server::node::RunError;
+use ottla_server::server::node::RunError;
+use ottla_storage::directory::error::DirectoryError;
 
 use super::harness::node::Node;
 

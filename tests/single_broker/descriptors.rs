@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use ottla::protocol::error::ErrorCode;
+use ottla_protocol::error::ErrorCode;
 use rustix::process::Signal;
 
 use super::harness::calls::{PRODUCE, batch, code, expect_service, produce_request, values_of};

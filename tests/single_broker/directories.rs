@@ -4,8 +4,8 @@
 use std::fs;
 use std::path::Path;
 
-use ottla::directory::error::DirectoryError;
-use ottla::server::node::RunError;
+use ottla_server::server::node::RunError;
+use ottla_storage::directory::error::DirectoryError;
 
 use super::harness::calls::expect_service;
 use super::harness::faults::{Faults, faulty_env};

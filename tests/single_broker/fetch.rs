@@ -3,13 +3,13 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::fetch_request::{
+use ottla_base::types::TopicId;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::fetch_request::{
     FetchPartition, FetchRequest, FetchTopic, ForgottenTopic,
 };
-use ottla::protocol::messages::fetch_response::{FetchResponse, FetchableTopicResponse};
-use ottla::protocol::wire::Text;
-use ottla::types::TopicId;
+use ottla_protocol::messages::fetch_response::{FetchResponse, FetchableTopicResponse};
+use ottla_protocol::wire::Text;
 
 use super::harness::LONG_MS;
 use super::harness::calls::{

@@ -1,8 +1,8 @@
 //! Frames that no client should send. Each ends its own connection and nothing else.
 
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::api_versions_request::ApiVersionsRequest;
-use ottla::protocol::messages::metadata_request::MetadataRequest;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::api_versions_request::ApiVersionsRequest;
+use ottla_protocol::messages::metadata_request::MetadataRequest;
 
 use super::harness::calls::{METADATA, expect_service};
 use super::harness::node::Node;

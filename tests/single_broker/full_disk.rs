@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Instant;
 
-use ottla::protocol::error::ErrorCode;
+use ottla_protocol::error::ErrorCode;
 
 use super::harness::calls::{batch, code};
 use super::harness::eventually;

@@ -1,7 +1,7 @@
 //! Data directories of a real Kafka, opened in place by a whole node: clients see what they saw.
 
-use ottla::protocol::error::ErrorCode;
-use ottla::types::Offset;
+use ottla_base::types::Offset;
+use ottla_protocol::error::ErrorCode;
 use serde_json::Value;
 
 use super::harness::calls::{code, fetch_request, only_partition};

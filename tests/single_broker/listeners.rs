@@ -1,15 +1,15 @@
 //! Who is served by which listener: clients, other brokers, controllers.
 
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::api_versions_request::ApiVersionsRequest;
-use ottla::protocol::messages::describe_cluster_request::DescribeClusterRequest;
-use ottla::protocol::messages::envelope_request::EnvelopeRequest;
-use ottla::protocol::messages::fetch_snapshot_request::{
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::api_versions_request::ApiVersionsRequest;
+use ottla_protocol::messages::describe_cluster_request::DescribeClusterRequest;
+use ottla_protocol::messages::envelope_request::EnvelopeRequest;
+use ottla_protocol::messages::fetch_snapshot_request::{
     FetchSnapshotRequest, PartitionSnapshot, TopicSnapshot,
 };
-use ottla::protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
-use ottla::protocol::messages::metadata_request::MetadataRequest;
+use ottla_protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
+use ottla_protocol::messages::metadata_request::MetadataRequest;
 
 use super::harness::calls::{FETCH, METADATA, batch, code, fetch_request, only_partition};
 use super::harness::node::Node;

@@ -3,31 +3,31 @@
 
 use std::time::Duration;
 
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::create_partitions_request::{
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::create_partitions_request::{
     CreatePartitionsRequest, CreatePartitionsTopic,
 };
-use ottla::protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
-use ottla::protocol::messages::delete_records_request::{
+use ottla_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
+use ottla_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
-use ottla::protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
-use ottla::protocol::messages::describe_configs_request::{
+use ottla_protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
+use ottla_protocol::messages::describe_configs_request::{
     DescribeConfigsRequest, DescribeConfigsResource,
 };
-use ottla::protocol::messages::describe_topic_partitions_request::{
+use ottla_protocol::messages::describe_topic_partitions_request::{
     DescribeTopicPartitionsRequest, TopicRequest,
 };
-use ottla::protocol::messages::fetch_request::FetchRequest;
-use ottla::protocol::messages::incremental_alter_configs_request::{
+use ottla_protocol::messages::fetch_request::FetchRequest;
+use ottla_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, IncrementalAlterConfigsRequest,
 };
-use ottla::protocol::messages::list_offsets_request::{
+use ottla_protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
-use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
-use ottla::protocol::messages::produce_request::ProduceRequest;
-use ottla::protocol::wire::{Request, Text};
+use ottla_protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
+use ottla_protocol::messages::produce_request::ProduceRequest;
+use ottla_protocol::wire::{Request, Text};
 
 use super::harness::calls::{
     FETCH, METADATA, PRODUCE, batch, expect_service, fetch_request, produce_request,

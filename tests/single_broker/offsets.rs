@@ -1,11 +1,11 @@
 //! ListOffsets: places and times.
 
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::delete_records_request::{
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
-use ottla::protocol::records::build::BatchOptions;
-use ottla::protocol::wire::Text;
+use ottla_protocol::records::build::BatchOptions;
+use ottla_protocol::wire::Text;
 
 use super::harness::TIMEOUT_MS;
 use super::harness::calls::{batch_of, code, now_ms, record_at};

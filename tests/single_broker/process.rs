@@ -8,10 +8,10 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::frame::decode_response;
-use ottla::protocol::messages::fetch_request::FetchPartition;
-use ottla::protocol::messages::produce_request::ProduceRequest;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::frame::decode_response;
+use ottla_protocol::messages::fetch_request::FetchPartition;
+use ottla_protocol::messages::produce_request::ProduceRequest;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::harness::calls::{

@@ -1,12 +1,12 @@
 //! Batches that must not be stored, and batches that must be stored once.
 
 use bytes::Bytes;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::fetch_request::FetchRequest;
-use ottla::protocol::messages::produce_request::{ProduceRequest, TopicProduceData};
-use ottla::protocol::records::build::BatchOptions;
-use ottla::protocol::records::compression::Codec;
-use ottla::types::TopicId;
+use ottla_base::types::TopicId;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::fetch_request::FetchRequest;
+use ottla_protocol::messages::produce_request::{ProduceRequest, TopicProduceData};
+use ottla_protocol::records::build::BatchOptions;
+use ottla_protocol::records::compression::Codec;
 
 use super::harness::TIMEOUT_MS;
 use super::harness::calls::{

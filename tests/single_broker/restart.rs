@@ -1,18 +1,18 @@
 //! What is there after a stop, and after a death.
 
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::create_partitions_request::{
+use ottla_base::types::ProducerId;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::create_partitions_request::{
     CreatePartitionsRequest, CreatePartitionsTopic,
 };
-use ottla::protocol::messages::describe_configs_request::{
+use ottla_protocol::messages::describe_configs_request::{
     DescribeConfigsRequest, DescribeConfigsResource,
 };
-use ottla::protocol::messages::incremental_alter_configs_request::{
+use ottla_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
-use ottla::protocol::records::build::{BatchOptions, Producer};
-use ottla::protocol::wire::Text;
-use ottla::types::ProducerId;
+use ottla_protocol::records::build::{BatchOptions, Producer};
+use ottla_protocol::wire::Text;
 
 use super::harness::calls::{batch, batch_of, code, idempotent, now_ms, record_at};
 use super::harness::faults::{Faults, faulty_env};

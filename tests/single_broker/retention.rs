@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use ottla::protocol::messages::alter_replica_log_dirs_request::{
+use ottla_protocol::messages::alter_replica_log_dirs_request::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
 };
-use ottla::protocol::records::build::BatchOptions;
+use ottla_protocol::records::build::BatchOptions;
 
 use super::harness::calls::{batch_of, idempotent, now_ms, record_at};
 use super::harness::eventually;

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::records::build::{BatchOptions, Producer};
-use ottla::types::ProducerId;
+use ottla_base::types::ProducerId;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::records::build::{BatchOptions, Producer};
 
 use super::harness::calls::{batch, batch_of, code, now_ms, record_at, values};
 use super::harness::eventually;

@@ -1,12 +1,12 @@
 //! Topics come, go and come again.
 
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
-use ottla::protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
-use ottla::protocol::messages::fetch_request::FetchRequest;
-use ottla::protocol::messages::produce_request::ProduceRequest;
-use ottla::protocol::wire::Text;
-use ottla::types::TopicId;
+use ottla_base::types::TopicId;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
+use ottla_protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
+use ottla_protocol::messages::fetch_request::FetchRequest;
+use ottla_protocol::messages::produce_request::ProduceRequest;
+use ottla_protocol::wire::Text;
 
 use super::harness::calls::{batch, code, fetch_request, only_partition, produce_request};
 use super::harness::node::Node;
@@ -130,7 +130,7 @@ fn unknown_topics_are_created_when_asked_for_and_only_then() {
     let mut wire = node.connect();
     let unknown = wire.describe("t");
     assert_eq!(code(unknown.error_code), ErrorCode::UnknownTopicOrPartition);
-    use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
+    use ottla_protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
     let topic = MetadataRequestTopic { name: Some(Text::from("t")), ..Default::default() };
     let request = MetadataRequest {
         topics: Some(vec![topic]),

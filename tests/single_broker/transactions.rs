@@ -2,28 +2,28 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::add_offsets_to_txn_request::AddOffsetsToTxnRequest;
-use ottla::protocol::messages::add_partitions_to_txn_request::{
+use ottla_base::types::ProducerId;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::add_offsets_to_txn_request::AddOffsetsToTxnRequest;
+use ottla_protocol::messages::add_partitions_to_txn_request::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnTopic,
 };
-use ottla::protocol::messages::describe_producers_request::{
+use ottla_protocol::messages::describe_producers_request::{
     DescribeProducersRequest, TopicRequest,
 };
-use ottla::protocol::messages::describe_transactions_request::DescribeTransactionsRequest;
-use ottla::protocol::messages::end_txn_request::EndTxnRequest;
-use ottla::protocol::messages::find_coordinator_request::FindCoordinatorRequest;
-use ottla::protocol::messages::init_producer_id_request::InitProducerIdRequest;
-use ottla::protocol::messages::list_transactions_request::ListTransactionsRequest;
-use ottla::protocol::messages::offset_fetch_request::{
+use ottla_protocol::messages::describe_transactions_request::DescribeTransactionsRequest;
+use ottla_protocol::messages::end_txn_request::EndTxnRequest;
+use ottla_protocol::messages::find_coordinator_request::FindCoordinatorRequest;
+use ottla_protocol::messages::init_producer_id_request::InitProducerIdRequest;
+use ottla_protocol::messages::list_transactions_request::ListTransactionsRequest;
+use ottla_protocol::messages::offset_fetch_request::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics,
 };
-use ottla::protocol::messages::txn_offset_commit_request::{
+use ottla_protocol::messages::txn_offset_commit_request::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
-use ottla::protocol::records::build::{BatchOptions, Producer};
-use ottla::protocol::wire::Text;
-use ottla::types::ProducerId;
+use ottla_protocol::records::build::{BatchOptions, Producer};
+use ottla_protocol::wire::Text;
 
 use super::harness::calls::{
     FETCH, batch_of, batches, code, fetch_request, only_partition, produce_request, record,

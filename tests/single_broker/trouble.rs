@@ -1,14 +1,13 @@
 //! A disk that is full, a disk that fails: producers are told, nothing that was acknowledged is
 //! lost, and whoever does not need the disk goes on.
 
-use std::fs;
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::fetch_request::FetchRequest;
-use ottla::server::node::RunError;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::fetch_request::FetchRequest;
+use ottla_server::server::node::RunError;
 
 use super::harness::calls::{
     FETCH, PRODUCE, batch, code, fetch_request, idempotent, produce_request, values,

@@ -5,14 +5,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_base::types::cold::ColdSort;
+use ottla_sim_invariants::Invariant::AdminLinearizable;
+use ottla_sim_invariants::Violation;
+use ottla_sim_invariants::cases::{Cases, Rule};
+use ottla_sim_world::history::{Answer, Entry, HistoryEvent, Operation, topic_name};
+
 use super::history_index::HistoryIndex;
 use super::linearizability::{Model, TimedCall, Verdict, explain};
 use super::{Conditions, Excuse, Summary};
-use crate::check::Invariant::AdminLinearizable;
-use crate::check::Violation;
-use crate::check::cases::{Cases, Rule};
-use ottla::types::cold::ColdSort;
-use ottla_sim_world::history::{Answer, Entry, HistoryEvent, Operation, topic_name};
 
 /// Beginnings of orders that are tried for a name before its requests count as undecided.
 const ORDERS_MAX: usize = 200_000;

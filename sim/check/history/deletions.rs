@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use ottla_sim_invariants::Invariant::AdminLinearizable;
+use ottla_sim_invariants::Violation;
+use ottla_sim_invariants::cases::{Cases, Rule};
+use ottla_sim_world::history::{Answer, HistoryEvent, topic_name};
+
 use super::history_index::{BatchOutcome, HistoryIndex};
 use super::{Conditions, Excuse};
-use crate::check::Invariant::AdminLinearizable;
-use crate::check::Violation;
-use crate::check::cases::{Cases, Rule};
-use ottla_sim_world::history::{Answer, HistoryEvent, topic_name};
 
 pub fn check(
     tables: &HistoryIndex,

@@ -3,15 +3,16 @@
 
 use std::collections::BTreeMap;
 
-use super::history_index::{Highest, HistoryIndex, Log, ReportedOffset};
-use super::{Conditions, Excuse};
-use crate::check::Invariant::{
+use ottla_sim_invariants::Invariant::{
     HighWatermarkNeverFalls, OffsetsContiguous, OnlySentIsRead, RetentionFollowsRules,
 };
-use crate::check::cases::{Cases, Rule};
-use crate::check::causes::Standing;
-use crate::check::{Invariant, Violation};
+use ottla_sim_invariants::cases::{Cases, Rule};
+use ottla_sim_invariants::causes::Standing;
+use ottla_sim_invariants::{Invariant, Violation};
 use ottla_sim_world::history::{self, Entry, HistoryEvent, Operation};
+
+use super::history_index::{Highest, HistoryIndex, Log, ReportedOffset};
+use super::{Conditions, Excuse};
 
 pub fn check(
     tables: &HistoryIndex,
@@ -276,9 +277,10 @@ impl EndChecker<'_> {
 
 #[cfg(test)]
 mod tests {
+    use ottla_sim_invariants::cases::Count;
+
     use super::super::history_builder::{HistoryBuilder, TOPIC};
     use super::*;
-    use crate::check::cases::Count;
 
     fn sent() -> HistoryBuilder {
         sent_to(HistoryBuilder::new())

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_sim_invariants::Invariant::NoErrorsWithoutFaults;
+use ottla_sim_invariants::Violation;
+use ottla_sim_world::history::{HistoryEvent, topic_name};
+
 use super::history_index::{BatchOutcome, HistoryIndex};
 use super::{Conditions, Excuse};
-use crate::check::Invariant::NoErrorsWithoutFaults;
-use crate::check::Violation;
-use ottla_sim_world::history::{HistoryEvent, topic_name};
 
 /// What a sound broker answers when somebody else was faster: the topic is there already, is not
 /// there, has as many partitions, has another id; or when records are to go that are not there.

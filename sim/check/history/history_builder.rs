@@ -1,8 +1,9 @@
 //! Histories made by hand, for the tests of the checkers. They speak of one partition of `t#1`.
 
-use super::{Conditions, Excuse, Summary, check, check_so_far};
-use crate::check::Invariant;
+use ottla_sim_invariants::Invariant;
 use ottla_sim_world::history::{Answer, Entry, Expected, HistoryEvent, Operation, Sequence};
+
+use super::{Conditions, Excuse, Summary, check, check_so_far};
 
 pub const TOPIC: &str = "t#1";
 

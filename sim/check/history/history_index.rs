@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Conditions;
-use crate::check::Invariant::AcknowledgedNeverLost;
-use crate::check::Violation;
-use crate::check::causes::{Causes, LogName, Standing};
-use ottla::types::cold::ColdCollect;
+use ottla_base::types::cold::ColdCollect;
+use ottla_sim_invariants::Invariant::AcknowledgedNeverLost;
+use ottla_sim_invariants::Violation;
+use ottla_sim_invariants::causes::{Causes, LogName, Standing};
 use ottla_sim_world::history::{self, Entry, Expected, HistoryEvent, Sequence};
+
+use super::Conditions;
 
 /// A place is an index into the history; the entries stand in the order of real time.
 pub struct HistoryIndex<'a> {

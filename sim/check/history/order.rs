@@ -2,11 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use ottla_sim_invariants::Invariant::{
+    HighWatermarkNeverFalls, OffsetsContiguous, ProducerOrderKept,
+};
+use ottla_sim_invariants::Violation;
+use ottla_sim_world::history::HistoryEvent;
+
 use super::history_index::{Batch, BatchOutcome, HistoryIndex, Log};
 use super::records::BatchCopy;
-use crate::check::Invariant::{HighWatermarkNeverFalls, OffsetsContiguous, ProducerOrderKept};
-use crate::check::Violation;
-use ottla_sim_world::history::HistoryEvent;
 
 /// What is handed over now must stand at `offset` or behind it, because of what was told at `place`.
 #[derive(Clone, Copy)]

@@ -3,11 +3,14 @@
 
 use std::collections::BTreeMap;
 
+use ottla_sim_invariants::Invariant::{
+    NoFailureWithoutCause, ProducerIdsUnique, SequencesContiguous,
+};
+use ottla_sim_invariants::Violation;
+use ottla_sim_world::history::{HistoryEvent, topic_name};
+
 use super::history_index::{Batch, BatchOutcome, HistoryIndex};
 use super::{Conditions, Summary};
-use crate::check::Invariant::{NoFailureWithoutCause, ProducerIdsUnique, SequencesContiguous};
-use crate::check::Violation;
-use ottla_sim_world::history::{HistoryEvent, topic_name};
 
 const OK: i16 = 0;
 const MESSAGE_TOO_LARGE: i16 = 10;

@@ -1,14 +1,15 @@
 //! What was sent, against what is there: loss, phantoms, doubles, torn batches, changed pasts.
 
-use super::Conditions;
-use super::history_index::{Batch, BatchOutcome, HistoryIndex, Log};
-use crate::check::Invariant::{
+use ottla_sim_invariants::Invariant::{
     AcknowledgedNeverLost, NoDuplicates, OffsetNeverChanges, OffsetsContiguous, OnlySentIsRead,
     RecordsIntact,
 };
-use crate::check::cases::{Cases, Rule};
-use crate::check::{Invariant, Violation};
+use ottla_sim_invariants::cases::{Cases, Rule};
+use ottla_sim_invariants::{Invariant, Violation};
 use ottla_sim_world::history::HistoryEvent;
+
+use super::Conditions;
+use super::history_index::{Batch, BatchOutcome, HistoryIndex, Log};
 
 /// A record that somebody was given at an offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,14 +1,15 @@
 //! The times of records: kept as they were sent or given by the broker, and found again by
 //! ListOffsets.
 
+use ottla_sim_invariants::Invariant::{IndexMatchesLog, RecordsIntact};
+use ottla_sim_invariants::cases::{Cases, Rule};
+use ottla_sim_invariants::causes::Standing;
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_world::history::HistoryEvent;
+
 use super::history_index::{BatchOutcome, HistoryIndex, Log};
 use super::records::ReadRecord;
 use super::{Conditions, Excuse, Summary};
-use crate::check::Invariant::{IndexMatchesLog, RecordsIntact};
-use crate::check::cases::{Cases, Rule};
-use crate::check::causes::Standing;
-use crate::check::{Invariant, Violation};
-use ottla_sim_world::history::HistoryEvent;
 
 pub fn check(
     tables: &HistoryIndex,

@@ -4,11 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::check::Invariant::{
+use ottla_sim_invariants::Invariant::{
     self, CopiedOnce, FencedProducerSilent, OffsetNeverChanges, OnlyCommittedIsRead,
     OnlySentIsRead, ProducerOrderKept, TransactionsAtomic,
 };
-use crate::check::Violation;
+use ottla_sim_invariants::Violation;
 use ottla_sim_world::history::{Entry, HistoryEvent};
 
 type Verdict = Result<(), Violation>;

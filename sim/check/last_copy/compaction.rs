@@ -5,9 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use ottla::log::txn_index;
-use ottla::protocol::records::batch::Batch;
-use ottla::types::{Offset, ProducerId};
+use ottla_base::types::{Offset, ProducerId};
+use ottla_protocol::records::batch::Batch;
+use ottla_storage::log::txn_index;
 
 use super::ledger::records_of;
 

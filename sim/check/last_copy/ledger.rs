@@ -8,20 +8,19 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use bytes::BytesMut;
-use ottla::directory::name::TopicPartition;
-use ottla::env::probe::Event;
-use ottla::metadata::image::MetadataImage;
-use ottla::metadata::topic::PartitionRegistration;
-use ottla::protocol::records::batch::Batch;
-use ottla::protocol::records::record::Record;
-use ottla::types::{LeaderEpoch, Offset};
+use ottla_base::env::probe::Event;
+use ottla_base::types::{LeaderEpoch, Offset};
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::topic::PartitionRegistration;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::record::Record;
+use ottla_sim_world::disk::volume::Volume;
+use ottla_sim_world::world::{World, node_of};
+use ottla_storage::directory::name::TopicPartition;
 
 use super::compaction::Compaction;
 use super::places;
-use crate::check::state::image::{View, segment_of, segment_path, segments};
-use crate::disk::volume::Volume;
-use crate::world::World;
-use crate::world::node_of;
+use crate::state::image::{View, segment_of, segment_path, segments};
 
 const DECOMPRESSED_BYTES_MAX: usize = 16 << 20;
 

@@ -1,17 +1,17 @@
 //! The cases in which Ottla cannot know that it holds the last copy. `docs/durability.md` has a row
 //! for each, and a run counts how often it has met them.
 
-use ottla::directory::name::TopicPartition;
-use ottla::directory::offset_checkpoint::{OffsetCheckpoint, parse_offsets};
-use ottla::types::Offset;
+use ottla_base::types::Offset;
+use ottla_sim_world::disk::removals::Call;
+use ottla_sim_world::disk::volume::Volume;
+use ottla_sim_world::world::World;
+use ottla_storage::directory::name::TopicPartition;
+use ottla_storage::directory::offset_checkpoint::{OffsetCheckpoint, parse_offsets};
 
 use super::Source;
 use super::ledger::{Ledger, RecordId, Records};
 use crate::budget::Budget;
-use crate::check::state::log_dir;
-use crate::disk::removals::Call;
-use crate::disk::volume::Volume;
-use crate::world::World;
+use crate::state::log_dir;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Limit {

@@ -9,18 +9,18 @@ use std::ops::Range;
 use std::path::Path;
 
 use bytes::{Buf, Bytes};
-use ottla::directory::name::{LogState, TopicPartition};
-use ottla::log::partition_metadata::{self, PARTITION_METADATA_FILE};
-use ottla::protocol::records::batch::{Batch, HEADER_BYTES};
-use ottla::types::{Offset, TopicId, TopicIdPartition};
+use ottla_base::types::{Offset, TopicId, TopicIdPartition};
+use ottla_protocol::records::batch::{Batch, HEADER_BYTES};
+use ottla_sim_plan::{DATA_DIR, SECOND_DIR};
+use ottla_sim_world::disk::removals::is_segment;
+use ottla_sim_world::disk::volume::Volume;
+use ottla_sim_world::store::Objects;
+use ottla_storage::directory::name::{LogState, TopicPartition};
+use ottla_storage::log::partition_metadata::{self, PARTITION_METADATA_FILE};
 
-use crate::check::objects::format::{ObjectName, Page, Segment};
-use crate::check::objects::{Key, StoreReader};
-use crate::check::state::image::segment_of;
-use crate::disk::removals::is_segment;
-use crate::disk::volume::Volume;
-use crate::plan::{DATA_DIR, SECOND_DIR};
-use crate::store::Objects;
+use crate::objects::format::{ObjectName, Page, Segment};
+use crate::objects::{Key, StoreReader};
+use crate::state::image::segment_of;
 
 /// The partition that is served from this directory.
 pub fn log_name(dir: &Path) -> Option<TopicPartition> {

@@ -1,8 +1,8 @@
 //! Works out which records the requests of clients have given up.
 
-use ottla::metadata::topic::PartitionRegistration;
-use ottla::protocol::records::batch::Batch;
-use ottla::types::Offset;
+use ottla_base::types::Offset;
+use ottla_metadata::topic::PartitionRegistration;
+use ottla_protocol::records::batch::Batch;
 
 use super::ledger::{Ledger, Records};
 use super::requests::Requested;

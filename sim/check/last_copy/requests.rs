@@ -6,22 +6,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use ottla::coordinator::{group, share, transaction};
-use ottla::directory::name::TopicPartition;
-use ottla::metadata::image::ConfigResource;
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::frame::RequestFrame;
-use ottla::protocol::messages::alter_configs_request::AlterConfigsRequest;
-use ottla::protocol::messages::alter_partition_reassignments_request::AlterPartitionReassignmentsRequest;
-use ottla::protocol::messages::create_topics_request::CreateTopicsRequest;
-use ottla::protocol::messages::delete_records_request::DeleteRecordsRequest;
-use ottla::protocol::messages::delete_topics_request::DeleteTopicsRequest;
-use ottla::protocol::messages::elect_leaders_request::ElectLeadersRequest;
-use ottla::protocol::messages::incremental_alter_configs_request::IncrementalAlterConfigsRequest;
-use ottla::protocol::wire::DecodeError;
-use ottla::types::{Offset, TopicId};
-
-use crate::plan::Plan;
+use ottla_base::types::{Offset, TopicId};
+use ottla_coordinator::{group, share, transaction};
+use ottla_metadata::image::ConfigResource;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::frame::RequestFrame;
+use ottla_protocol::messages::alter_configs_request::AlterConfigsRequest;
+use ottla_protocol::messages::alter_partition_reassignments_request::AlterPartitionReassignmentsRequest;
+use ottla_protocol::messages::create_topics_request::CreateTopicsRequest;
+use ottla_protocol::messages::delete_records_request::DeleteRecordsRequest;
+use ottla_protocol::messages::delete_topics_request::DeleteTopicsRequest;
+use ottla_protocol::messages::elect_leaders_request::ElectLeadersRequest;
+use ottla_protocol::messages::incremental_alter_configs_request::IncrementalAlterConfigsRequest;
+use ottla_protocol::wire::DecodeError;
+use ottla_sim_plan::Plan;
+use ottla_storage::directory::name::TopicPartition;
 
 const DEFAULT_RETENTION_MS: i64 = 7 * 24 * 3_600_000;
 
@@ -67,7 +66,7 @@ impl Requests {
             requests.defaults.on_option(name.trim_start_matches("log."), Some(value));
         }
 
-        for topic in [group::TOPIC, transaction::TOPIC, ottla::config::schemas::TOPIC] {
+        for topic in [group::TOPIC, transaction::TOPIC, ottla_config::config::schemas::TOPIC] {
             requests.topic(topic).compaction = true;
         }
         requests.topic(share::TOPIC).pruning = true;

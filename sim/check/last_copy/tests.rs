@@ -6,38 +6,38 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ottla::env::disk::{Disk, File, Open};
-use ottla::env::probe::Event;
-use ottla::log::partition_metadata::{self, PARTITION_METADATA_FILE};
-use ottla::metadata::replay::Replay;
-use ottla::protocol::frame::encode_request;
-use ottla::protocol::messages::MetadataRecord;
-use ottla::protocol::messages::alter_partition_reassignments_request::{
+use ottla_base::env::disk::{Disk, File, Open};
+use ottla_base::env::probe::Event;
+use ottla_base::types::{LeaderEpoch, Offset, TopicId};
+use ottla_metadata::replay::Replay;
+use ottla_protocol::frame::encode_request;
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::alter_partition_reassignments_request::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
-use ottla::protocol::messages::create_topics_request::{
+use ottla_protocol::messages::create_topics_request::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
-use ottla::protocol::messages::delete_records_request::{
+use ottla_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
-use ottla::protocol::messages::delete_topics_request::DeleteTopicsRequest;
-use ottla::protocol::messages::partition_record::PartitionRecord;
-use ottla::protocol::messages::register_broker_record::RegisterBrokerRecord;
-use ottla::protocol::messages::topic_record::TopicRecord;
-use ottla::protocol::records::batch::Batch;
-use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
-use ottla::protocol::wire::writer::Writer;
-use ottla::protocol::wire::{Request, Text};
-use ottla::types::{LeaderEpoch, Offset, TopicId};
+use ottla_protocol::messages::delete_topics_request::DeleteTopicsRequest;
+use ottla_protocol::messages::partition_record::PartitionRecord;
+use ottla_protocol::messages::register_broker_record::RegisterBrokerRecord;
+use ottla_protocol::messages::topic_record::TopicRecord;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use ottla_protocol::wire::writer::Writer;
+use ottla_protocol::wire::{Request, Text};
+use ottla_sim_plan::Plan;
+use ottla_sim_world::disk::SimDisk;
+use ottla_sim_world::world::{Hardware, Kill, World, client_program};
+use ottla_storage::log::partition_metadata::{self, PARTITION_METADATA_FILE};
 
 use super::LastCopyChecker;
 use crate::budget::Budget;
-use crate::check::objects::Key;
-use crate::check::objects::tests::{self as objects, ID, TestStore};
-use crate::disk::SimDisk;
-use crate::plan::Plan;
-use crate::world::{Hardware, Kill, World, client_program};
+use crate::objects::Key;
+use crate::objects::tests::{self as objects, ID, TestStore};
 
 const TOPIC: TopicId = ID.0;
 const NAME: &str = "orders";

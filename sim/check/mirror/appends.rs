@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use ottla::admin::mirror::promotion::OpenTransaction;
-use ottla::log::txn_index;
-use ottla::protocol::records::batch::Batch;
+use ottla_admin::mirror::promotion::OpenTransaction;
+use ottla_protocol::records::batch::Batch;
+use ottla_sim_invariants::Invariant::{
+    MirrorDestroysNothing, MirrorMatchesSource, MirrorSkipsNothing, OnlyMirrorAppends,
+};
+use ottla_sim_invariants::Violation;
+use ottla_storage::log::txn_index;
 
 use super::logs::{Partition, Record, Written, records};
 use super::{Verdict, broken};
-use crate::check::Invariant::{
-    MirrorDestroysNothing, MirrorMatchesSource, MirrorSkipsNothing, OnlyMirrorAppends,
-};
-use crate::check::Violation;
 
 /// What a log of the copy has, up to some batch.
 #[derive(Clone, Default)]

@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use ottla::env::probe::Event;
-use ottla::protocol::records::batch::Batch;
-use ottla::types::Offset;
+use ottla_base::env::probe::Event;
+use ottla_base::types::Offset;
+use ottla_protocol::records::batch::Batch;
+use ottla_sim_world::disk::NodeDisk;
+use ottla_sim_world::disk::volume::Volume;
 
 use super::appends::CopyState;
-use crate::check::state::image::{self, View};
-use crate::disk::NodeDisk;
-use crate::disk::volume::Volume;
+use crate::state::image::{self, View};
 
 const DECOMPRESSED_BYTES_MAX: usize = 1 << 20;
 

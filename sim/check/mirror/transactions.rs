@@ -4,13 +4,13 @@
 
 use std::collections::BTreeMap;
 
-use ottla::admin::cluster::PartitionId;
-use ottla::log::txn_index;
-use ottla::types::{Offset, TopicIdPartition};
+use ottla_admin::cluster::PartitionId;
+use ottla_base::types::{Offset, TopicIdPartition};
+use ottla_sim_invariants::Invariant::FailoverTearsNothing;
+use ottla_storage::log::txn_index;
 
 use super::logs::Partition;
 use super::{State, Verdict, broken};
-use crate::check::Invariant::FailoverTearsNothing;
 
 /// A batch of a transaction, as the source has acknowledged it.
 #[derive(Clone, Debug)]

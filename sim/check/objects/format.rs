@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use ottla::types::{IncarnationId, LeaderEpoch, Offset, ProducerId, TopicIdPartition};
+use ottla_base::types::{IncarnationId, LeaderEpoch, Offset, ProducerId, TopicIdPartition};
 use serde::{Deserialize, Serialize};
 
 use super::Description;

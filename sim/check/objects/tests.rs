@@ -1,17 +1,17 @@
 //! The objects of these tests are written by the broker's code.
 
 use bytes::Bytes;
-use ottla::protocol::records::batch::Batch;
-use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
-use ottla::remote::block::{Extent, RemoteBlock, RemoteIndex};
-use ottla::remote::format::{ObjectId, PACKS, Stored, folder_of, manifest_key, point_key};
-use ottla::remote::manifest::{Manifest, RemoteSegment};
-use ottla::remote::point::{CutOffsets, PartitionPoint, PointId, RestorePoint};
-use ottla::types::{Offset, TopicId, TopicIdPartition};
+use ottla_base::types::{Offset, TopicId, TopicIdPartition};
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use ottla_sim_plan::store::STORE_URL;
+use ottla_sim_world::store::Objects;
+use ottla_storage::remote::block::{Extent, RemoteBlock, RemoteIndex};
+use ottla_storage::remote::format::{ObjectId, PACKS, Stored, folder_of, manifest_key, point_key};
+use ottla_storage::remote::manifest::{Manifest, RemoteSegment};
+use ottla_storage::remote::point::{CutOffsets, PartitionPoint, PointId, RestorePoint};
 
 use super::{Key, Read, StoreReader};
-use crate::plan::store::STORE_URL;
-use crate::store::Objects;
 
 pub const ID: TopicIdPartition = (TopicId([7; 16]), 0);
 const HEADER: &[u8] = b"ottlar\x00\x01";

@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ottla::metadata::topic::PartitionRegistration;
-use ottla::types::{LeaderEpoch, Offset, TopicId, TopicIdPartition};
+use ottla_base::types::{LeaderEpoch, Offset, TopicId, TopicIdPartition};
+use ottla_metadata::topic::PartitionRegistration;
+use ottla_sim_plan::{NodeRole, Plan};
+use ottla_sim_world::world::{World, id_of, node_of};
 
 use super::{Log, LogState, State, StateChecker};
-use crate::check::progress::Step;
-use crate::plan::{NodeRole, Plan};
-use crate::world::{World, id_of, node_of};
+use crate::progress::Step;
 
 /// What the last look has found.
 #[derive(Default)]

@@ -4,23 +4,23 @@
 
 use std::path::Path;
 
-use ottla::config::builder::StartupConfig;
-use ottla::config::topic::TopicConfig;
-use ottla::controller::context::owned_overrides;
-use ottla::directory::name::TopicPartition;
-use ottla::directory::offset_checkpoint::{OffsetCheckpoint, parse_offsets};
-use ottla::log::producer_snapshot;
-use ottla::metadata::image::{ConfigResource, MetadataImage};
-use ottla::quorum::snapshot::SnapshotId;
-use ottla::types::{DirectoryId, Offset, TopicId};
+use ottla_base::types::{DirectoryId, Offset, TopicId};
+use ottla_config::config::builder::StartupConfig;
+use ottla_config::config::topic::TopicConfig;
+use ottla_controller::controller::context::owned_overrides;
+use ottla_controller::quorum::snapshot::SnapshotId;
+use ottla_metadata::image::{ConfigResource, MetadataImage};
+use ottla_sim_plan::{DATA_DIR, SECOND_DIR};
+use ottla_sim_world::disk::files_below;
+use ottla_sim_world::disk::volume::Volume;
+use ottla_sim_world::world::{World, id_of, node_of};
+use ottla_storage::directory::name::TopicPartition;
+use ottla_storage::directory::offset_checkpoint::{OffsetCheckpoint, parse_offsets};
+use ottla_storage::log::producer_snapshot;
 
 use super::image::{self, View};
 use super::replica::Replica;
 use super::{Log, LogState, State, StateChecker};
-use crate::disk::files_below;
-use crate::disk::volume::Volume;
-use crate::plan::{DATA_DIR, SECOND_DIR};
-use crate::world::{World, id_of, node_of};
 
 /// The endings of files that are on their way in or out.
 const TRANSIENT: [&str; 5] = [".deleted", ".cleaned", ".swap", ".part", "index.tmp"];

@@ -5,17 +5,17 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
 
-use ottla::types::{LeaderEpoch, Offset};
+use ottla_base::types::{LeaderEpoch, Offset};
+use ottla_sim_invariants::Invariant::{
+    DurableBeforeAck, EpochsNeverFall, OffsetsContiguous, RecoveryKeepsDurable,
+};
+use ottla_sim_invariants::Violation;
+use ottla_sim_world::disk::volume::Volume;
 
 use super::cleaning::CleanedSegment;
 use super::image::{self, Batch, Flip, View, segment_path, segments};
 use super::journal::JournalCursor;
 use super::{Log, Verdict, broken};
-use crate::check::Invariant::{
-    DurableBeforeAck, EpochsNeverFall, OffsetsContiguous, RecoveryKeepsDurable,
-};
-use crate::check::Violation;
-use crate::disk::volume::Volume;
 
 /// Reads that began before a cleaning may go on in the old segments. So many of these are remembered.
 const REPLACED_MAX: usize = 16;

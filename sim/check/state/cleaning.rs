@@ -7,21 +7,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use ottla::env::probe::CleaningRules;
-use ottla::log::txn_index;
-use ottla::protocol::records::batch;
-use ottla::protocol::records::record::Record;
-use ottla::types::cold::ColdCollect;
-use ottla::types::{Offset, ProducerId};
+use ottla_base::env::probe::CleaningRules;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{Offset, ProducerId};
+use ottla_protocol::records::batch;
+use ottla_protocol::records::record::Record;
+use ottla_sim_invariants::Invariant::{
+    CompactionKeepsLatest, EpochsNeverFall, RecoveryKeepsDurable,
+};
+use ottla_sim_invariants::Violation;
+use ottla_sim_world::disk::NodeDisk;
+use ottla_sim_world::disk::image::Image;
+use ottla_sim_world::disk::volume::Volume;
+use ottla_storage::log::txn_index;
 
 use super::batches::Batches;
 use super::image::{self, Batch, View, segment_path};
 use super::{Log, LogState, State, Verdict, broken};
-use crate::check::Invariant::{CompactionKeepsLatest, EpochsNeverFall, RecoveryKeepsDurable};
-use crate::check::Violation;
-use crate::disk::NodeDisk;
-use crate::disk::image::Image;
-use crate::disk::volume::Volume;
 
 const DECOMPRESSED_BYTES_MAX: usize = 16 << 20;
 
@@ -315,11 +317,11 @@ fn cleaned_path(dir: &Path, base: Offset) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
-    use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+    use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+    use ottla_sim_invariants::Invariant;
 
     use super::super::tests::{LOG, broke};
     use super::*;
-    use crate::check::Invariant;
 
     const RULES: CleaningRules = CleaningRules {
         chosen_ms: 10_000,

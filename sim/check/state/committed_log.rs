@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ottla::types::{LeaderEpoch, Offset};
+use ottla_base::types::{LeaderEpoch, Offset};
+use ottla_sim_invariants::Invariant::{CommittedNeverChanges, OffsetsContiguous};
 
 use super::contents::Contents;
 use super::image::Batch;
 use super::{Log, Verdict, broken};
-use crate::check::Invariant::{CommittedNeverChanges, OffsetsContiguous};
 
 #[derive(Default)]
 pub struct CommittedLog {

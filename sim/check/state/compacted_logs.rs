@@ -4,21 +4,21 @@
 
 use std::collections::BTreeMap;
 
-use ottla::env::probe::{Cause, Event};
-use ottla::log::txn_index;
-use ottla::metadata::image::MetadataImage;
-use ottla::types::{LeaderEpoch, TopicId};
+use ottla_base::env::probe::{Cause, Event};
+use ottla_base::types::{LeaderEpoch, TopicId};
+use ottla_metadata::image::MetadataImage;
+use ottla_sim_invariants::Invariant::{
+    CompactedLogKeepsMeaning, CompactionKeepsLatest, RetentionFollowsRules,
+};
+use ottla_sim_world::disk::NodeDisk;
+use ottla_sim_world::disk::volume::Volume;
+use ottla_sim_world::world::World;
+use ottla_storage::log::txn_index;
 
 use super::background::cleaned_end;
 use super::image::{View, segment_path, segments};
 use super::replica::Replica;
 use super::{Log, State, StateChecker, Verdict, broken, raise};
-use crate::check::Invariant::{
-    CompactedLogKeepsMeaning, CompactionKeepsLatest, RetentionFollowsRules,
-};
-use crate::disk::NodeDisk;
-use crate::disk::volume::Volume;
-use crate::world::World;
 
 #[derive(Default)]
 pub struct CompactedLogs {

@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
-use ottla::log::txn_index::{self, AbortedTxn};
-use ottla::protocol::records::batch::Batch;
-use ottla::protocol::records::record::Record;
-use ottla::types::cold::ColdCollect;
-use ottla::types::{Offset, ProducerId};
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{Offset, ProducerId};
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::record::Record;
+use ottla_storage::log::txn_index::{self, AbortedTxn};
 
 const DECOMPRESSED_BYTES_MAX: usize = 16 << 20;
 
@@ -193,8 +193,8 @@ impl Contents {
 
 #[cfg(test)]
 mod tests {
-    use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
-    use ottla::protocol::records::control::ControlType;
+    use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+    use ottla_protocol::records::control::ControlType;
 
     use super::*;
 

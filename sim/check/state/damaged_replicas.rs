@@ -3,13 +3,13 @@
 
 use std::path::PathBuf;
 
-use ottla::env::probe::Event;
-use ottla::types::Offset;
+use ottla_base::env::probe::Event;
+use ottla_base::types::Offset;
+use ottla_sim_invariants::Invariant::DamageReported;
+use ottla_sim_world::triggers::Milestone;
+use ottla_sim_world::world::id_of;
 
 use super::{Log, State, StateChecker, Verdict, broken};
-use crate::check::Invariant::DamageReported;
-use crate::triggers::Milestone;
-use crate::world::id_of;
 
 impl StateChecker {
     /// Allows that partition 0 of `topic` loses the record before `end` on `node`. Returns its directory, or

@@ -1,10 +1,10 @@
 //! An answered DeleteRecords holds on each replica that was live, so it also outlasts a failover
 //! to one of them (`RetentionFollowsRules`).
 
-use ottla::types::Offset;
+use ottla_base::types::Offset;
+use ottla_sim_world::world::node_of;
 
 use super::{Log, State, Verdict};
-use crate::world::node_of;
 
 impl State {
     /// The `leader` tells a client that the records below `start` are gone.

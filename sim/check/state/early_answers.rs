@@ -4,12 +4,12 @@
 //! The leader may know the ISR, the replicas and the option as of different moments. So it is judged
 //! by the smallest ISR that it has led, and by the most that the partition ever needed.
 
-use ottla::config::replicas::MIN_ISR;
-use ottla::types::Offset;
+use ottla_base::types::Offset;
+use ottla_config::config::replicas::MIN_ISR;
+use ottla_sim_invariants::Invariant::DurableBeforeAck;
+use ottla_sim_world::world::id_of;
 
 use super::{Log, State, StateChecker, Verdict, broken};
-use crate::check::Invariant::DurableBeforeAck;
-use crate::world::id_of;
 
 impl StateChecker {
     /// Whether a leader may have acknowledged records that were not committed.

@@ -1,10 +1,10 @@
 //! Where each leader's records begin: what a log that was opened knows is what its batches say (`EpochsNeverFall`).
 
-use ottla::types::{LeaderEpoch, Offset};
+use ottla_base::types::{LeaderEpoch, Offset};
+use ottla_sim_invariants::Invariant::EpochsNeverFall;
 
 use super::batches::Batches;
 use super::{Log, Verdict, broken};
-use crate::check::Invariant::EpochsNeverFall;
 
 type Epochs = Vec<(LeaderEpoch, Offset)>;
 

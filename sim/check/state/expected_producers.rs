@@ -8,15 +8,15 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use ottla::env::probe::{BatchSequence, ProducerBatch, ProducerState, ProducerStates};
-use ottla::protocol::records::batch::sequence_plus;
-use ottla::types::cold::ColdCollect;
-use ottla::types::{Offset, ProducerId};
+use ottla_base::env::probe::{BatchSequence, ProducerBatch, ProducerState, ProducerStates};
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{Offset, ProducerId};
+use ottla_protocol::records::batch::sequence_plus;
+use ottla_sim_invariants::Invariant::{NoDuplicates, ProducerStateMatchesLog, SequencesContiguous};
 
 use super::batches::Batches;
 use super::image::Batch;
 use super::{Log, Verdict, broken};
-use crate::check::Invariant::{NoDuplicates, ProducerStateMatchesLog, SequencesContiguous};
 
 /// A retry is recognized among so many of a producer's latest batches.
 const REMEMBERED: usize = 5;

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use ottla::types::Offset;
+use ottla_base::types::Offset;
+use ottla_sim_invariants::Invariant::FetchWaitsOnlyForNews;
 
 use super::batches::Batches;
 use super::{Log, Verdict, broken};
-use crate::check::Invariant::FetchWaitsOnlyForNews;
 
 /// From the move of a high watermark until those who wait for it have looked.
 const WAKE_MAX: Duration = Duration::from_millis(10);

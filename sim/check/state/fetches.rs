@@ -1,12 +1,12 @@
 //! What a fetch is given: bytes from the batch that holds the offset on, and nothing that consumers
 //! may not read yet (`OnlySentIsRead`). A search through an index finds what a walk would find (`IndexMatchesLog`).
 
-use ottla::types::Offset;
+use ottla_base::types::Offset;
+use ottla_sim_invariants::Invariant::{IndexMatchesLog, OnlySentIsRead};
 
 use super::batches::Batches;
 use super::image::Batch;
 use super::{Log, Verdict, broken};
-use crate::check::Invariant::{IndexMatchesLog, OnlySentIsRead};
 
 #[derive(Clone, Copy, Debug)]
 pub struct FetchedRange {
@@ -71,9 +71,10 @@ impl FetchedRange {
 
 #[cfg(test)]
 mod tests {
+    use ottla_sim_invariants::Invariant;
+
     use super::super::tests::{LOG, batch, broke, known};
     use super::*;
-    use crate::check::Invariant;
 
     /// Of batches at 0, 5 and 6, of 100 bytes each; the last one is not committed.
     fn serves(from: i64, at: u64, len: u32, limit: i64) -> Option<Invariant> {

@@ -4,24 +4,26 @@
 
 use std::path::Path;
 
-use ottla::directory::meta_properties::MetaProperties;
-use ottla::directory::name::TopicPartition;
-use ottla::directory::offset_checkpoint::{OffsetCheckpoint, Offsets, parse_offsets};
-use ottla::log::checkpoint::LEADER_EPOCH_FILE;
-use ottla::log::epochs::LeaderEpochs;
-use ottla::log::partition_metadata::{self, PARTITION_METADATA_FILE};
-use ottla::quorum::state::{FILE_NAME as QUORUM_STATE, QuorumState};
-use ottla::types::LeaderEpoch;
+use ottla_base::types::LeaderEpoch;
+use ottla_controller::quorum::state::{FILE_NAME as QUORUM_STATE, QuorumState};
+use ottla_sim_invariants::Invariant::{
+    DurableBeforeAck, QuorumEpochNeverFalls, RecoveryKeepsDurable,
+};
+use ottla_sim_invariants::Violation;
+use ottla_sim_plan::{DATA_DIR, SECOND_DIR};
+use ottla_sim_world::disk::image::Image;
+use ottla_sim_world::disk::volume::Volume;
+use ottla_storage::directory::meta_properties::MetaProperties;
+use ottla_storage::directory::name::TopicPartition;
+use ottla_storage::directory::offset_checkpoint::{OffsetCheckpoint, Offsets, parse_offsets};
+use ottla_storage::log::checkpoint::LEADER_EPOCH_FILE;
+use ottla_storage::log::epochs::LeaderEpochs;
+use ottla_storage::log::partition_metadata::{self, PARTITION_METADATA_FILE};
 use serde_json::Value;
 
 use super::image::View;
 use super::replica::Replica;
 use super::{Log, Verdict, broken};
-use crate::check::Invariant::{DurableBeforeAck, QuorumEpochNeverFalls, RecoveryKeepsDurable};
-use crate::check::Violation;
-use crate::disk::image::Image;
-use crate::disk::volume::Volume;
-use crate::plan::{DATA_DIR, SECOND_DIR};
 
 const PROPERTIES: &str = "meta.properties";
 
@@ -138,12 +140,12 @@ mod tests {
     use std::io::Write as _;
 
     use bytes::Bytes;
-    use ottla::env::disk::Open;
-    use ottla::types::Offset;
+    use ottla_base::env::disk::Open;
+    use ottla_base::types::Offset;
+    use ottla_sim_invariants::Invariant;
 
     use super::super::tests::{LOG, broke};
     use super::*;
-    use crate::check::Invariant;
 
     fn put(volume: &mut Volume, path: &Path, text: &str) {
         let ino = volume.open(path, Open::OrCreate, 0).unwrap();

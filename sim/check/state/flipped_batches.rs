@@ -10,10 +10,17 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use ottla::coordinator::share;
-use ottla::env::probe::Event;
-use ottla::types::cold::ColdCollect;
-use ottla::types::{Offset, TopicId};
+use ottla_base::env::probe::Event;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{Offset, TopicId};
+use ottla_coordinator::share;
+use ottla_sim_invariants::Invariant::CommittedNeverChanges;
+use ottla_sim_invariants::Violation;
+use ottla_sim_plan::Plan;
+use ottla_sim_world::disk::NodeDisk;
+use ottla_sim_world::disk::volume::Volume;
+use ottla_sim_world::prng::Prng;
+use ottla_sim_world::world::World;
 
 use super::background::cleaned_end;
 use super::cleaning::CleanedSegment;
@@ -22,14 +29,7 @@ use super::compacted_logs::topic_option;
 use super::image::{self, Batch, Flip, View, segment_path, segments};
 use super::replica::Replica;
 use super::{Log, State, StateChecker, Verdict, broken, raise};
-use crate::check::Invariant::CommittedNeverChanges;
-use crate::check::Violation;
-use crate::check::damage::recovery_point;
-use crate::disk::NodeDisk;
-use crate::disk::volume::Volume;
-use crate::plan::Plan;
-use crate::prng::Prng;
-use crate::world::World;
+use crate::damage::recovery_point;
 
 /// Compacted logs are the hardest to repair, and most logs are not compacted.
 const PREFERS_COMPACTED: f64 = 0.7;

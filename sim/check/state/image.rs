@@ -6,14 +6,13 @@ use std::hash::Hasher;
 use std::path::{Path, PathBuf};
 
 use bytes::BytesMut;
-use ottla::env::probe::BatchSequence;
-use ottla::log::segment::FileKind;
-use ottla::protocol::records::batch::{self, BatchHeader, HEADER_BYTES};
-use ottla::types::{LeaderEpoch, Offset};
-
-use crate::disk::image::Image;
-use crate::disk::volume::Volume;
-use crate::trace::TraceHasher;
+use ottla_base::env::probe::BatchSequence;
+use ottla_base::types::{LeaderEpoch, Offset};
+use ottla_protocol::records::batch::{self, BatchHeader, HEADER_BYTES};
+use ottla_sim_world::disk::image::Image;
+use ottla_sim_world::disk::volume::Volume;
+use ottla_sim_world::trace::TraceHasher;
+use ottla_storage::log::segment::FileKind;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum View {
@@ -58,7 +57,7 @@ impl View {
 }
 
 pub fn segment_path(dir: &Path, segment: Offset) -> PathBuf {
-    ottla::log::segment::segment_path(dir, segment, FileKind::Log)
+    ottla_storage::log::segment::segment_path(dir, segment, FileKind::Log)
 }
 
 /// The first offsets of the segments that processes see, oldest first.

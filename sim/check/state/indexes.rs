@@ -7,15 +7,15 @@
 use std::path::Path;
 
 use bytes::Buf;
-use ottla::log::segment::{FileKind, segment_path};
-use ottla::log::txn_index;
-use ottla::types::Offset;
+use ottla_base::types::Offset;
+use ottla_sim_invariants::Invariant::IndexMatchesLog;
+use ottla_sim_world::disk::volume::Volume;
+use ottla_storage::log::segment::{FileKind, segment_path};
+use ottla_storage::log::txn_index;
 
 use super::batches::Batches;
 use super::image::{Batch, View};
 use super::{Log, Verdict, broken};
-use crate::check::Invariant::IndexMatchesLog;
-use crate::disk::volume::Volume;
 
 /// Segments that end at or before `start` may be gone.
 pub(super) fn check(

@@ -5,12 +5,12 @@
 use std::path::{Path, PathBuf};
 
 use bytes::BytesMut;
-use ottla::directory::journal::frame::{BLOCK_BYTES, Entry, HEADER_BYTES, UncheckedFrame};
-use ottla::directory::journal::generation_of;
+use ottla_sim_world::disk::image::Image;
+use ottla_sim_world::disk::volume::Volume;
+use ottla_storage::directory::journal::frame::{BLOCK_BYTES, Entry, HEADER_BYTES, UncheckedFrame};
+use ottla_storage::directory::journal::generation_of;
 
 use super::image::{Batch, segment_path};
-use crate::disk::image::Image;
-use crate::disk::volume::Volume;
 
 /// The frame in which the last batch of a log was found. Its next batch is in no earlier one.
 #[derive(Clone, Default)]

@@ -9,27 +9,27 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ottla::metadata::delta::{MetadataDelta, PartitionChange};
-use ottla::metadata::image::{MetadataImage, Provenance};
-use ottla::metadata::replay::Replay;
-use ottla::metadata::topic::PartitionRegistration;
-use ottla::protocol::messages::{MetadataRecord, decode_metadata_record};
-use ottla::protocol::records::batch::Batch;
-use ottla::quorum::snapshot::{self, SnapshotId};
-use ottla::types::{
+use ottla_base::types::{
     BrokerEpoch, LeaderEpoch, NodeId, Offset, ProducerId, TopicId, TopicIdPartition,
 };
-
-use super::image::View;
-use super::{Log, Verdict, broken};
-use crate::check::Invariant::{
+use ottla_controller::quorum::snapshot::{self, SnapshotId};
+use ottla_metadata::delta::{MetadataDelta, PartitionChange};
+use ottla_metadata::image::{MetadataImage, Provenance};
+use ottla_metadata::replay::Replay;
+use ottla_metadata::topic::PartitionRegistration;
+use ottla_protocol::messages::{MetadataRecord, decode_metadata_record};
+use ottla_protocol::records::batch::Batch;
+use ottla_sim_invariants::Invariant::{
     AnsweredDecisionKept, CommittedMetadataKept, MetadataChangesValid, ProducerIdsUnique,
     SnapshotMatchesLog,
 };
-use crate::check::partition_changes::broken_rule;
-use crate::disk::volume::Volume;
-use crate::plan::Plan;
-use crate::world::id_of;
+use ottla_sim_invariants::partition_changes::broken_rule;
+use ottla_sim_plan::Plan;
+use ottla_sim_world::disk::volume::Volume;
+use ottla_sim_world::world::id_of;
+
+use super::image::View;
+use super::{Log, Verdict, broken};
 
 /// What it was, if it was there, and what it is.
 pub type ChangedPartition =
@@ -383,7 +383,7 @@ fn values(
     view: View,
     dir: &Path,
     id: SnapshotId,
-) -> Result<Vec<Bytes>, crate::check::Violation> {
+) -> Result<Vec<Bytes>, ottla_sim_invariants::Violation> {
     let Some(image) = view.file(volume, &dir.join(id.to_string())) else {
         return broken(SnapshotMatchesLog, format!("snapshot {id} is not on the disk"));
     };

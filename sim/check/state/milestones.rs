@@ -1,14 +1,14 @@
 //! Finds the milestones of a run in its events. Nothing is checked here.
 
-use ottla::env::probe::Event;
-use ottla::metadata::topic::PartitionRegistration;
-use ottla::types::{Offset, TopicId};
+use ottla_base::env::probe::Event;
+use ottla_base::types::{Offset, TopicId};
+use ottla_metadata::topic::PartitionRegistration;
+use ottla_sim_world::disk::NodeDisk;
+use ottla_sim_world::triggers::Milestone;
+use ottla_sim_world::world::id_of;
 
 use super::image::View;
 use super::{Log, State};
-use crate::disk::NodeDisk;
-use crate::triggers::Milestone;
-use crate::world::id_of;
 
 /// How a metadata record begins: the version of the frame, and its type.
 const CONFIG: [u8; 2] = [1, 4];

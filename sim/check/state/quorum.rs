@@ -6,14 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use ottla::quorum::state::{FILE_NAME, QuorumState};
-use ottla::types::cold::ColdCollect;
-use ottla::types::{DirectoryId, LeaderEpoch, NodeId, Offset};
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{DirectoryId, LeaderEpoch, NodeId, Offset};
+use ottla_controller::quorum::state::{FILE_NAME, QuorumState};
+use ottla_sim_invariants::Invariant::{OneLeaderPerEpoch, OneVotePerEpoch, VotersChangeOneByOne};
+use ottla_sim_world::disk::volume::Volume;
 
 use super::image::View;
 use super::{Verdict, broken};
-use crate::check::Invariant::{OneLeaderPerEpoch, OneVotePerEpoch, VotersChangeOneByOne};
-use crate::disk::volume::Volume;
 
 /// The voters that a node holds for valid, and where its log names them.
 #[derive(Clone, Debug, PartialEq)]
@@ -155,7 +155,7 @@ fn majorities_meet<T: Ord>(a: &BTreeSet<T>, b: &BTreeSet<T>) -> bool {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use ottla::env::disk::Open;
+    use ottla_base::env::disk::Open;
 
     use super::super::tests::broke;
     use super::*;

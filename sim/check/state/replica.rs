@@ -7,19 +7,19 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ottla::env::probe::Cause;
-use ottla::types::{LeaderEpoch, Offset, TopicId};
+use ottla_base::env::probe::Cause;
+use ottla_base::types::{LeaderEpoch, Offset, TopicId};
+use ottla_sim_invariants::Invariant::{
+    AcknowledgedNeverLost, CommittedMetadataKept, DurableBeforeAck, HighWatermarkNeverFalls,
+    OffsetsContiguous, RecoveryKeepsDurable, RetentionFollowsRules,
+};
+use ottla_sim_invariants::Violation;
+use ottla_sim_world::disk::volume::Volume;
 
 use super::batches::{Batches, Change};
 use super::expired_fetches::HighWatermarkAdvance;
 use super::image::Batch;
 use super::{Log, Verdict, broken};
-use crate::check::Invariant::{
-    AcknowledgedNeverLost, CommittedMetadataKept, DurableBeforeAck, HighWatermarkNeverFalls,
-    OffsetsContiguous, RecoveryKeepsDurable, RetentionFollowsRules,
-};
-use crate::check::Violation;
-use crate::disk::volume::Volume;
 
 #[derive(Clone)]
 pub struct Replica {

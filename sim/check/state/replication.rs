@@ -10,27 +10,29 @@
 //! (`TruncationKeepsCommitted`). What retention had deleted on such a replica does not count as cut
 //! off.
 
+use std::collections::BTreeSet;
+
+use ottla_base::env::probe::Event;
+use ottla_base::types::{LeaderEpoch, NodeId, Offset, TopicId, TopicIdPartition};
+use ottla_metadata::topic::PartitionRegistration;
+use ottla_protocol::records::batch::Batch;
+use ottla_sim_invariants::Invariant::{
+    DurableBeforeAck, HighWatermarkNeverFalls, InSyncReplicasComplete, TruncationKeepsCommitted,
+};
+use ottla_sim_invariants::coordinators::ReplicaLog;
+use ottla_sim_plan::Plan;
+use ottla_sim_plan::fault::ReplicatedLog;
+use ottla_sim_world::disk::NodeDisk;
+use ottla_sim_world::disk::faults::FailureReason;
+use ottla_sim_world::triggers::Milestone;
+use ottla_sim_world::world::{World, id_of, node_of};
+
 use super::committed_log::CommittedLog;
 use super::compacted_logs::topic_option;
 use super::image::{self, View};
 use super::replica::Replica;
 use super::{Log, LogState, State, StateChecker, Verdict, broken};
-use crate::check::Invariant::{
-    DurableBeforeAck, HighWatermarkNeverFalls, InSyncReplicasComplete, TruncationKeepsCommitted,
-};
-use crate::check::coordinators::ReplicaLog;
-use crate::check::state::expected_producers::ExpectedProducers;
-use crate::disk::NodeDisk;
-use crate::disk::faults::FailureReason;
-use crate::plan::Plan;
-use crate::plan::fault::ReplicatedLog;
-use crate::triggers::Milestone;
-use crate::world::{World, id_of, node_of};
-use ottla::env::probe::Event;
-use ottla::metadata::topic::PartitionRegistration;
-use ottla::protocol::records::batch::Batch;
-use ottla::types::{LeaderEpoch, NodeId, Offset, TopicId, TopicIdPartition};
-use std::collections::BTreeSet;
+use crate::state::expected_producers::ExpectedProducers;
 
 impl State {
     /// A node has appended the batch, and it reads back with the right checksum.

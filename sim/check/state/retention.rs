@@ -4,15 +4,15 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use ottla::env::probe::RetentionRules;
-use ottla::types::Offset;
-use ottla::types::cold::ColdCollect;
+use ottla_base::env::probe::RetentionRules;
+use ottla_base::types::Offset;
+use ottla_base::types::cold::ColdCollect;
+use ottla_sim_invariants::Invariant::RetentionFollowsRules;
+use ottla_sim_world::disk::volume::Volume;
 
 use super::batches::Batches;
 use super::image::{View, segment_path, segments};
 use super::{Log, Verdict, broken};
-use crate::check::Invariant::RetentionFollowsRules;
-use crate::disk::volume::Volume;
 
 /// The segments before `first` are to go.
 pub struct ExpiredSegments {

@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use ottla::types::cold::ColdCollect;
-use ottla::types::{Offset, TopicId};
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{Offset, TopicId};
+use ottla_sim_invariants::Invariant::AcknowledgedNeverLost;
+use ottla_sim_world::world::id_of;
 
 use super::{Log, LogState, State, StateChecker, Verdict, broken};
-use crate::check::Invariant::AcknowledgedNeverLost;
-use crate::world::id_of;
 
 /// What the checkers knew of the logs of one node at some moment.
 pub struct NodeLogs(BTreeMap<Log, LogState>);

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use ottla::types::Offset;
+use ottla_base::types::Offset;
+use ottla_sim_invariants::Invariant::SegmentsSyncedInTime;
 
 use super::batches::Batches;
 use super::expired_fetches::Timing;
 use super::image::Batch;
 use super::{Log, Verdict, broken};
-use crate::check::Invariant::SegmentsSyncedInTime;
 
 /// From the first record of a segment until something in it is durable, on a disk that works as
 /// usual: others may be synced before it, and one that stood still when the disk healed goes on doing so.

@@ -5,31 +5,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ottla::config::topic::TopicConfig;
-use ottla::controller::context::owned_overrides;
-use ottla::env::probe::{Event, RetentionRules};
-use ottla::metadata::image::{ConfigResource, MetadataImage};
-use ottla::types::{Offset, TopicId, TopicIdPartition};
+use ottla_base::env::probe::{Event, RetentionRules};
+use ottla_base::types::{Offset, TopicId, TopicIdPartition};
+use ottla_config::config::topic::TopicConfig;
+use ottla_controller::controller::context::owned_overrides;
+use ottla_metadata::image::{ConfigResource, MetadataImage};
+use ottla_sim_invariants::Invariant::{
+    self, ManifestFenced, RecordsInSomeTier, RestoreIsConsistent, StoredObjectsComplete,
+    TiersKeepRetention,
+};
+use ottla_sim_invariants::Violation;
+use ottla_sim_world::disk::NodeDisk;
+use ottla_sim_world::store::Objects;
+use ottla_sim_world::world::{World, id_of};
 
 use self::images::RecentImages;
 use self::model::LogModel;
 use self::points::PointHistory;
-use super::Log;
-use super::State;
-use super::StateChecker;
-use super::Verdict;
-use super::broken;
 use super::retention::ExpiredSegments;
-use crate::check::Invariant::{
-    self, ManifestFenced, RecordsInSomeTier, RestoreIsConsistent, StoredObjectsComplete,
-    TiersKeepRetention,
-};
-use crate::check::Violation;
-use crate::check::objects::format::{Catalog, Manifest, ObjectName, Page, Point};
-use crate::check::objects::{Description, Key, StoreReader};
-use crate::disk::NodeDisk;
-use crate::store::Objects;
-use crate::world::{World, id_of};
+use super::{Log, State, StateChecker, Verdict, broken};
+use crate::objects::format::{Catalog, Manifest, ObjectName, Page, Point};
+use crate::objects::{Description, Key, StoreReader};
 
 mod broker_reader;
 mod gaps;

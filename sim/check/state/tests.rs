@@ -4,10 +4,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ottla::env::disk::Open;
-use ottla::env::probe::{BatchSequence, Cause};
-use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
-use ottla::types::{LeaderEpoch, ProducerId};
+use ottla_base::env::disk::Open;
+use ottla_base::env::probe::{BatchSequence, Cause};
+use ottla_base::types::{LeaderEpoch, ProducerId};
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use ottla_sim_world::disk::power_loss::SurvivingWrites;
+use ottla_sim_world::prng::{Prng, Subsystem};
 
 use super::Invariant::{
     AcknowledgedNeverLost, CommittedMetadataKept, DurableBeforeAck, EpochsNeverFall,
@@ -16,8 +18,6 @@ use super::Invariant::{
 use super::batches::Batches;
 use super::image::Batch;
 use super::*;
-use crate::disk::power_loss::SurvivingWrites;
-use ottla_sim_world::prng::{Prng, Subsystem};
 
 pub const LOG: Log = Log { node: 0, topic: TopicId([7; 16]), partition: 0 };
 
@@ -46,7 +46,7 @@ pub fn batch(base: i64, end: i64, epoch: i32, hash: u64) -> Batch {
 
 /// The batch number `n` of two records each, of a producer.
 pub fn numbered(n: i64, producer: i64, epoch: i16, first_sequence: i32) -> Batch {
-    let last_sequence = ottla::protocol::records::batch::sequence_plus(first_sequence, 1);
+    let last_sequence = ottla_protocol::records::batch::sequence_plus(first_sequence, 1);
     let producer = ProducerId(producer);
     let sent = Some(BatchSequence { producer, epoch, first_sequence, last_sequence });
     Batch { sent, ..batch(2 * n, 2 * n + 2, 0, 0) }

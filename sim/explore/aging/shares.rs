@@ -3,10 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use ottla::coordinator::share::state::Epochs;
-use ottla::coordinator::share::{ShareKey, ShareStateConfig, ShareStates};
-use ottla::delivery::stored::{ACKNOWLEDGED, ARCHIVED, AVAILABLE, Outcome, StoredState, UNSET};
-use ottla::types::TopicId;
+use ottla_base::types::TopicId;
+use ottla_coordinator::delivery::stored::{
+    ACKNOWLEDGED, ARCHIVED, AVAILABLE, Outcome, StoredState, UNSET,
+};
+use ottla_coordinator::share::state::Epochs;
+use ottla_coordinator::share::{ShareKey, ShareStateConfig, ShareStates};
 use ottla_sim_world::prng::Prng;
 
 use super::{REFUSES, Timed, Trace, Verdict, expect_equal};

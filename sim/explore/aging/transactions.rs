@@ -4,18 +4,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use ottla::coordinator::runtime::RequestId;
-use ottla::coordinator::transaction::end::{EndTransaction, Ending};
-use ottla::coordinator::transaction::init::InitProducer;
-use ottla::coordinator::transaction::partitions::AddPartitions;
-use ottla::coordinator::transaction::state::TransactionState::{
+use ottla_base::types::{ProducerId, ProducerIdAndEpoch};
+use ottla_coordinator::runtime::RequestId;
+use ottla_coordinator::transaction::end::{EndTransaction, Ending};
+use ottla_coordinator::transaction::init::InitProducer;
+use ottla_coordinator::transaction::partitions::AddPartitions;
+use ottla_coordinator::transaction::state::TransactionState::{
     self, CompleteAbort, CompleteCommit, Empty, Ongoing, PrepareAbort, PrepareCommit,
 };
-use ottla::coordinator::transaction::state::{EPOCH_MAX, EPOCHS_RAISED_SINCE};
-use ottla::coordinator::transaction::{TopicPartitions, TransactionConfig, Transactions, Work};
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::wire::Text;
-use ottla::types::{ProducerId, ProducerIdAndEpoch};
+use ottla_coordinator::transaction::state::{EPOCH_MAX, EPOCHS_RAISED_SINCE};
+use ottla_coordinator::transaction::{TopicPartitions, TransactionConfig, Transactions, Work};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::wire::Text;
 use ottla_sim_world::prng::Prng;
 
 use super::{REFUSES, Timed, Trace, Verdict, draw_weighted, ensure, expect_equal};

@@ -6,14 +6,16 @@ use std::fmt::{Debug, Display, Formatter};
 use std::ops::Range;
 
 use bytes::Bytes;
-use ottla::env::disk::File;
-use ottla::env::erased::DynEnv;
-use ottla::log::producer_state::{AppendOrigin, BATCHES_RETAINED, BatchMetadata, ProducerCheck};
-use ottla::log::read::ReadRequest;
-use ottla::log::{Log, txn_index};
-use ottla::protocol::records::batch::Batch;
-use ottla::types::{Offset, ProducerId};
+use ottla_base::env::disk::File;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::{Offset, ProducerId};
+use ottla_protocol::records::batch::Batch;
 use ottla_sim_world::prng::Prng;
+use ottla_storage::log::producer_state::{
+    AppendOrigin, BATCHES_RETAINED, BatchMetadata, ProducerCheck,
+};
+use ottla_storage::log::read::ReadRequest;
+use ottla_storage::log::{Log, txn_index};
 
 use super::list::{List, Record, transaction_of};
 use super::owner::{Outcome, PRODUCERS};

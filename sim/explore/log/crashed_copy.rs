@@ -10,10 +10,8 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use ottla::env::erased::DynEnv;
-use ottla::log::checksums::CHECKSUMS_FILE;
-use ottla::log::recovery::{OpenError, RecoveredLog};
-use ottla::types::Offset;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::Offset;
 use ottla_sim_check::state::image::{self, Batch, View};
 use ottla_sim_check::state::indexes;
 use ottla_sim_world::disk::damage::{FileDamage, FileKind};
@@ -22,6 +20,8 @@ use ottla_sim_world::disk::power_loss::SurvivingWrites;
 use ottla_sim_world::disk::volume::Volume;
 use ottla_sim_world::disk::{DiskLatency, NodeDisk, files_below};
 use ottla_sim_world::prng::Prng;
+use ottla_storage::log::checksums::CHECKSUMS_FILE;
+use ottla_storage::log::recovery::{OpenError, RecoveredLog};
 
 use super::comparison::{compare_all_records, compare_state, expect_equal, mismatch};
 use super::list::List;

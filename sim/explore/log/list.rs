@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use ottla::log::{LogConfig, txn_index};
-use ottla::protocol::records::batch::Batch;
-use ottla::types::{Offset, ProducerId};
+use ottla_base::types::{Offset, ProducerId};
+use ottla_protocol::records::batch::Batch;
+use ottla_storage::log::{LogConfig, txn_index};
 
 use super::owner::PRODUCERS;
 

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use ottla::quorum::raft::Role;
-use ottla::quorum::raft::fetch::FetchState;
-use ottla::quorum::raft::messages::{FetchCheck, Request, ResponseBody};
-use ottla::types::NodeId;
+use ottla_base::types::NodeId;
+use ottla_controller::quorum::raft::Role;
+use ottla_controller::quorum::raft::fetch::FetchState;
+use ottla_controller::quorum::raft::messages::{FetchCheck, Request, ResponseBody};
 
 use super::node::{Body, Entry, Node, Value, key_of, node_of};
-use crate::explore::search::Fingerprint;
+use crate::search::Fingerprint;
 
 /// The ways to give the nodes other names. The first one changes none.
 pub const NAMINGS: [[u8; 3]; 6] =

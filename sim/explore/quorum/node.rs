@@ -3,18 +3,18 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use ottla::log::epochs::LeaderEpochs;
-use ottla::quorum::control::{ControlRecord, ControlState};
-use ottla::quorum::divergence::LogSummary;
-use ottla::quorum::raft::fetch::FetchState;
-use ottla::quorum::raft::messages::{
+use ottla_base::types::{DirectoryId, Instant, LeaderEpoch, NodeId, Offset};
+use ottla_controller::quorum::control::{ControlRecord, ControlState};
+use ottla_controller::quorum::divergence::LogSummary;
+use ottla_controller::quorum::raft::fetch::FetchState;
+use ottla_controller::quorum::raft::messages::{
     FetchCheck, FetchRequest, Request, Response, ResponseBody, VoteRequest,
 };
-use ottla::quorum::raft::voter_changes::VoterChange;
-use ottla::quorum::raft::{Effect, LogEnd, Options, Raft, Role};
-use ottla::quorum::state::QuorumState;
-use ottla::quorum::voters::{ReplicaKey, Voter, VoterSet};
-use ottla::types::{DirectoryId, Instant, LeaderEpoch, NodeId, Offset};
+use ottla_controller::quorum::raft::voter_changes::VoterChange;
+use ottla_controller::quorum::raft::{Effect, LogEnd, Options, Raft, Role};
+use ottla_controller::quorum::state::QuorumState;
+use ottla_controller::quorum::voters::{ReplicaKey, Voter, VoterSet};
+use ottla_storage::log::epochs::LeaderEpochs;
 
 const OPTIONS: Options = Options {
     election_timeout: Duration::from_millis(10),

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use ottla::config::topic::TopicConfig;
-use ottla::log::epochs::LeaderEpochs;
-use ottla::metadata::topic::PartitionRegistration;
-use ottla::partition::follower::{ReplicaFetch, ReplicaFetchResult};
-use ottla::partition::leader::FollowerState;
-use ottla::partition::replica::confirmation::{FollowerLog, LastStop, LogTip};
-use ottla::partition::replica::{Effect, IsrProposalResult, LeadershipError, Replica};
-use ottla::types::{BrokerEpoch, Instant, NodeId, Offset};
+use ottla_base::types::{BrokerEpoch, Instant, NodeId, Offset};
+use ottla_config::config::topic::TopicConfig;
+use ottla_metadata::topic::PartitionRegistration;
+use ottla_storage::log::epochs::LeaderEpochs;
+use ottla_storage::partition::follower::{ReplicaFetch, ReplicaFetchResult};
+use ottla_storage::partition::leader::FollowerState;
+use ottla_storage::partition::replica::confirmation::{FollowerLog, LastStop, LogTip};
+use ottla_storage::partition::replica::{Effect, IsrProposalResult, LeadershipError, Replica};
 
 use super::messages::{Alter, Body, Fetch, Metadata, NOBODY, Record};
-use crate::explore::search::Fingerprint;
-use crate::explore::steps::Identity;
+use crate::search::Fingerprint;
+use crate::steps::Identity;
 
 #[derive(Clone)]
 pub struct Broker {

@@ -3,22 +3,22 @@
 //! A broker epoch is an offset in the metadata log, which differs from one order of events to another. Outside of
 //! this file it is the number of the broker's process.
 
-use ottla::config::topic::TopicConfig;
-use ottla::controller::broker_heartbeat;
-use ottla::controller::testing::TestController;
-use ottla::metadata::topic::PartitionRegistration;
-use ottla::partition::replica::IsrProposalResult;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::alter_partition_request::{
+use ottla_base::types::{BrokerEpoch, LeaderEpoch, NodeId};
+use ottla_config::config::topic::TopicConfig;
+use ottla_controller::controller::broker_heartbeat;
+use ottla_controller::controller::testing::TestController;
+use ottla_metadata::topic::PartitionRegistration;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::alter_partition_request::{
     AlterPartitionRequest, BrokerState, PartitionData, TopicData,
 };
-use ottla::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
-use ottla::types::{BrokerEpoch, LeaderEpoch, NodeId};
+use ottla_protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
+use ottla_sim_invariants::partition_changes::broken_rule;
+use ottla_storage::partition::replica::IsrProposalResult;
 
 use super::messages::{Alter, Metadata};
-use crate::explore::search::Fingerprint;
-use crate::explore::steps::Identity;
-use crate::invariants::partition_changes::broken_rule;
+use crate::search::Fingerprint;
+use crate::steps::Identity;
 
 const TOPIC: &str = "t";
 

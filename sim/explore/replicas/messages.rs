@@ -4,13 +4,13 @@
 
 use std::collections::BTreeSet;
 
-use ottla::metadata::topic::PartitionRegistration;
-use ottla::partition::follower::{ReplicaFetch, ReplicaFetchResult};
-use ottla::partition::replica::{IsrProposal, IsrProposalResult};
-use ottla::types::{BrokerEpoch, LeaderEpoch, NodeId};
+use ottla_base::types::{BrokerEpoch, LeaderEpoch, NodeId};
+use ottla_metadata::topic::PartitionRegistration;
+use ottla_storage::partition::follower::{ReplicaFetch, ReplicaFetchResult};
+use ottla_storage::partition::replica::{IsrProposal, IsrProposalResult};
 
-use crate::explore::search::Fingerprint;
-use crate::explore::steps::Identity;
+use crate::search::Fingerprint;
+use crate::steps::Identity;
 
 /// Stands for the other complete replicas in what a follower reads.
 pub const NOBODY: NodeId = NodeId(0);

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use ottla::controller::broker_heartbeat::{self, Suspect};
-use ottla::controller::elect_leaders;
-use ottla::controller::sessions::Presence;
-use ottla::controller::testing::TestController;
-use ottla::metadata::topic::PartitionRegistration;
-use ottla::protocol::messages::alter_partition_request::{
+use ottla_base::types::{BrokerEpoch, DirectoryId, Instant, NodeId};
+use ottla_controller::controller::broker_heartbeat::{self, Suspect};
+use ottla_controller::controller::elect_leaders;
+use ottla_controller::controller::sessions::Presence;
+use ottla_controller::controller::testing::TestController;
+use ottla_metadata::topic::PartitionRegistration;
+use ottla_protocol::messages::alter_partition_request::{
     AlterPartitionRequest, BrokerState, PartitionData, TopicData,
 };
-use ottla::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
-use ottla::types::{BrokerEpoch, DirectoryId, Instant, NodeId};
+use ottla_protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
 use ottla_sim_world::prng::Prng;
 
 use self::elections::{Decision, Occasion, TopicOptions};

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use ottla::config::topic::TopicConfig;
-use ottla::metadata::topic::PartitionRegistration;
-use ottla::partition::leader::FollowerState;
-use ottla::partition::replica::confirmation::{FollowerLog, LastStop, LogTip};
-use ottla::partition::replica::{Effect, IsrProposalResult, Replica};
-use ottla::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset};
+use ottla_base::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset};
+use ottla_config::config::topic::TopicConfig;
+use ottla_metadata::topic::PartitionRegistration;
 use ottla_sim_world::prng::Prng;
+use ottla_storage::partition::leader::FollowerState;
+use ottla_storage::partition::replica::confirmation::{FollowerLog, LastStop, LogTip};
+use ottla_storage::partition::replica::{Effect, IsrProposalResult, Replica};
 
 use super::{Specified, Verdict, expect, require};
 

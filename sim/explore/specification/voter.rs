@@ -6,16 +6,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ottla::quorum::control::{ControlRecord, ControlState};
-use ottla::quorum::raft::fetch::FetchState;
-use ottla::quorum::raft::messages::{
+use ottla_base::types::{Instant, LeaderEpoch, NodeId, Offset};
+use ottla_controller::quorum::control::{ControlRecord, ControlState};
+use ottla_controller::quorum::raft::fetch::FetchState;
+use ottla_controller::quorum::raft::messages::{
     BeginEpochRequest, EndEpochRequest, FetchCheck, FetchRequest, Request, Response, ResponseBody,
     VoteRequest,
 };
-use ottla::quorum::raft::{Effect, LogEnd, Options, Raft, Role};
-use ottla::quorum::state::QuorumState;
-use ottla::quorum::voters::{ReplicaKey, Voter, VoterSet};
-use ottla::types::{Instant, LeaderEpoch, NodeId, Offset};
+use ottla_controller::quorum::raft::{Effect, LogEnd, Options, Raft, Role};
+use ottla_controller::quorum::state::QuorumState;
+use ottla_controller::quorum::voters::{ReplicaKey, Voter, VoterSet};
 use ottla_sim_world::prng::Prng;
 
 use super::{Specified, Verdict, expect, require};

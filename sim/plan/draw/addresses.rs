@@ -11,12 +11,13 @@
 //! broker may be fenced or replaced, and the twin must give up (`HealthyBrokerKept`). A connection
 //! to the wrong node outlives its fault, so replication that stays stuck breaks `ServesOnceHealed`.
 
-use crate::plan::fault::{Class, Fault, PlannedFault, ReplicatedLog, Roles};
-use crate::plan::features::Feature;
-use crate::plan::{BROKER_PORT, CONTROLLER_PORT, NodeRole, Plan};
-use crate::prng::Prng;
-use crate::world::Kill;
-use ottla::types::cold::ColdSort;
+use ottla_base::types::cold::ColdSort;
+use ottla_sim_world::prng::Prng;
+use ottla_sim_world::world::Kill;
+
+use crate::fault::{Class, Fault, PlannedFault, ReplicatedLog, Roles};
+use crate::features::Feature;
+use crate::{BROKER_PORT, CONTROLLER_PORT, NodeRole, Plan};
 
 /// The share of the plans with a reliable network and fixed voters that have these faults alone.
 const ALONE: f64 = 0.35;

@@ -2,14 +2,14 @@
 //! remove, damage that nobody notices for long, and more idle consumers than fit into the
 //! memory for requests.
 
-use ottla::types::cold::ColdSort;
+use ottla_base::types::cold::ColdSort;
+use ottla_sim_world::first_values::FirstValues;
+use ottla_sim_world::prng::{Prng, Subsystem};
 
-use crate::first_values::FirstValues;
-use crate::plan::clients::ConsumerPlan;
-use crate::plan::fault::Fault;
-use crate::plan::features::Focus;
-use crate::plan::{Move, Plan, PlannedMove, queue};
-use crate::prng::{Prng, Subsystem};
+use crate::clients::ConsumerPlan;
+use crate::fault::Fault;
+use crate::features::Focus;
+use crate::{Move, Plan, PlannedMove, queue};
 
 /// The shares of the plans that have each.
 const WITH_HIGH_COUNTERS: f64 = 0.5;

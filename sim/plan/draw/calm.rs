@@ -1,11 +1,11 @@
 //! What small and tiny worlds draw last: the calm stretch, the missteps of clients, and flipped bits in
 //! batches that another replica has intact.
 
-use ottla::types::cold::ColdSort;
+use ottla_base::types::cold::ColdSort;
+use ottla_sim_world::prng::{Prng, Subsystem};
 
-use crate::plan::Plan;
-use crate::plan::fault::{Class, Fault};
-use crate::prng::{Prng, Subsystem};
+use crate::Plan;
+use crate::fault::{Class, Fault};
 
 /// The other runs keep the older end, in which open transactions and dead members time out in silence.
 const WITH_CALM: f64 = 0.7;

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::plan::Plan;
-use crate::plan::clients::BalanceUpdate;
-use crate::plan::fault::Class;
-use crate::prng::Prng;
+use ottla_sim_world::prng::Prng;
+
+use crate::Plan;
+use crate::clients::BalanceUpdate;
+use crate::fault::Class;
 
 /// More than the smallest map of the cleaner has room for: 436. One batch always fits.
 const MANY_KEYS: u64 = 1200;

@@ -5,14 +5,15 @@
 
 use std::collections::BTreeMap;
 
+use ottla_sim_world::prng::Prng;
+
 use super::Plan;
-use crate::plan::clients::{
+use crate::clients::{
     AdminAction, AdminPlan, AdminStep, Burst, CommitterAction, CommitterStep, CommitterTransaction,
     ConsumerPlan, Interruption, MemberPlan, ModelAction, ModelPlan, ModelStep, PeerBehavior,
     PeerConnection, PeerPlan, ProducerPlan, RecordShape, ScheduledSeek, Seek, TopicPlan,
 };
-use crate::plan::features::Feature;
-use crate::prng::Prng;
+use crate::features::Feature;
 
 /// Of all producers together.
 const RECORDS_PER_MINUTE: [u64; 3] = [300, 1000, 2000];

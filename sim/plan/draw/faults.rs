@@ -23,18 +23,18 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use ottla_base::types::cold::ColdSort;
+use ottla_sim_world::disk::device::StalledCalls;
+use ottla_sim_world::disk::faults::Fault as DiskFault;
+use ottla_sim_world::disk::power_loss::SurvivingWrites;
+use ottla_sim_world::prng::Prng;
+use ottla_sim_world::triggers::{LONG_WORK, Milestone, Window};
+use ottla_sim_world::world::Kill;
+
 use super::partitions;
-use crate::disk::device::StalledCalls;
-use crate::disk::faults::Fault as DiskFault;
-use crate::disk::power_loss::SurvivingWrites;
-use crate::plan::fault::{Class, Damage, Fault, PlannedFault, Repair, Trigger};
-use crate::plan::features::Feature;
-use crate::plan::{CONTROLLER_PORT, EARLY_SNAPSHOTS, Plan};
-use crate::prng::Prng;
-use crate::triggers::LONG_WORK;
-use crate::triggers::{Milestone, Window};
-use crate::world::Kill;
-use ottla::types::cold::ColdSort;
+use crate::fault::{Class, Damage, Fault, PlannedFault, Repair, Trigger};
+use crate::features::Feature;
+use crate::{CONTROLLER_PORT, EARLY_SNAPSHOTS, Plan};
 
 /// Runs without any fault, and runs with one class alone.
 const NO_FAULTS: f64 = 0.1;

@@ -7,16 +7,17 @@
 //! The world has no tiers, relaxed syncs, damage, leaps of the clocks or old logs, because those
 //! need excuses. It also leaves out the checks of hygiene, such as those of gauges and log lines.
 
+use ottla_base::types::bound::Bound;
+use ottla_sim_world::disk::faults::Fault as DiskFault;
+use ottla_sim_world::net::link::Link;
+use ottla_sim_world::prng::{Prng, Subsystem};
+use ottla_sim_world::triggers::{Milestone, Window};
+
 use super::faults::{self, trigger_in};
 use super::small::TIMEOUTS;
-use crate::disk::faults::Fault as DiskFault;
-use crate::net::link::Link;
-use crate::plan::Plan;
-use crate::plan::clients::{Burst, ProducerPlan, RecordShape, TopicPlan};
-use crate::plan::fault::{Class, Fault, PlannedFault, Repair, ReplicatedLog, Roles, Trigger};
-use crate::prng::{Prng, Subsystem};
-use crate::triggers::{Milestone, Window};
-use ottla::types::bound::Bound;
+use crate::Plan;
+use crate::clients::{Burst, ProducerPlan, RecordShape, TopicPlan};
+use crate::fault::{Class, Fault, PlannedFault, Repair, ReplicatedLog, Roles, Trigger};
 
 const NODES: usize = 3;
 pub const LASTS_MS: u64 = 3600;
@@ -174,7 +175,7 @@ fn steady_producer(prng: &mut Prng) -> ProducerPlan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::features::Feature;
+    use crate::features::Feature;
 
     #[test]
     fn the_gate_has_faults_and_nothing_that_needs_an_excuse() {

@@ -1,14 +1,15 @@
 //! Plans that interrupt all kinds of long work: each broker in turn loses what it leads, while its reads, syncs or
 //! threads wait. So a large batch takes each branch for work that did not fit, or whose log has changed meanwhile.
 
+use ottla_sim_world::disk::device::StalledCalls;
+use ottla_sim_world::prng::{Prng, Subsystem};
+
 use super::script::Script;
 use super::stories::STORY_MS;
-use crate::disk::device::StalledCalls;
-use crate::plan::consumer_members::ConsumerMemberTurn;
-use crate::plan::fault::Fault;
-use crate::plan::queue::QueueStep;
-use crate::plan::{DATA_DIR, LOG_DIRS, Move, Plan, PlannedMove, SECOND_DIR};
-use crate::prng::{Prng, Subsystem};
+use crate::consumer_members::ConsumerMemberTurn;
+use crate::fault::Fault;
+use crate::queue::QueueStep;
+use crate::{DATA_DIR, LOG_DIRS, Move, Plan, PlannedMove, SECOND_DIR};
 
 /// One in so many seeds has such a plan.
 pub const INTERRUPTED_EVERY: u64 = 20;

@@ -1,9 +1,10 @@
 //! Which runs end with a fault that lasts.
 
-use crate::disk::device::Device;
-use crate::plan::fault::{Class, Fault, Lasting, PlannedFault, ReplicatedLog, Roles};
-use crate::plan::{NodeRole, Plan};
-use crate::prng::Prng;
+use ottla_sim_world::disk::device::Device;
+use ottla_sim_world::prng::Prng;
+
+use crate::fault::{Class, Fault, Lasting, PlannedFault, ReplicatedLog, Roles};
+use crate::{NodeRole, Plan};
 
 /// Of the clusters that can do without any one of their nodes.
 const SHARE: f64 = 0.4;
@@ -169,7 +170,12 @@ mod tests {
 
         let drawn = (0..200).map(|seed| {
             let mut plan = plan.clone();
-            plan.draw_sick_node(&mut Prng::stream(seed, crate::prng::Subsystem::Plan, 0, 0));
+            plan.draw_sick_node(&mut Prng::stream(
+                seed,
+                ottla_sim_world::prng::Subsystem::Plan,
+                0,
+                0,
+            ));
             plan
         });
         let is_slow = |planned: &PlannedFault| {

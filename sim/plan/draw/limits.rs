@@ -4,9 +4,10 @@
 //! A limit that cannot do that holds only while the faults last. What a node has
 //! taken for clients, it must give back in the end: the check for that is drawn here, too.
 
-use crate::plan::fault::Fault;
-use crate::plan::{LeakCheck, Plan};
-use crate::prng::Prng;
+use ottla_sim_world::prng::Prng;
+
+use crate::fault::Fault;
+use crate::{LeakCheck, Plan};
 
 const FETCH_SESSIONS: &str = "max.incremental.fetch.session.cache.slots";
 const REQUEST_MEMORY: &str = "queued.max.request.bytes";

@@ -1,7 +1,8 @@
 //! What the nodes run on: how many cores, and a kernel with rare answers or without.
 
-use crate::plan::Plan;
-use crate::prng::Prng;
+use ottla_sim_world::prng::Prng;
+
+use crate::Plan;
 
 /// The defaults for fetchers and threads differ between all of these.
 const CORES: [usize; 9] = [2, 3, 4, 6, 8, 12, 16, 32, 96];

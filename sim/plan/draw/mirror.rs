@@ -3,18 +3,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ottla_sim_world::disk::power_loss::SurvivingWrites;
+use ottla_sim_world::net::link::Link;
+use ottla_sim_world::prng::{Prng, Subsystem};
+use ottla_sim_world::world::Kill;
+
 use super::{SHORT_RUN_MS_MAX, faults, small};
-use crate::disk::power_loss::SurvivingWrites;
-use crate::net::link::Link;
-use crate::plan::Plan;
-use crate::plan::clients::TopicPlan;
-use crate::plan::fault::Class;
-use crate::plan::mirror::{
+use crate::Plan;
+use crate::clients::TopicPlan;
+use crate::fault::Class;
+use crate::mirror::{
     AMPLE_BYTES, Change, Command, Cutover, Harm, HostFault, MirrorPlan, PlannedChange, Side,
     TOMBSTONE_TIME, WriterKind, WriterPlan,
 };
-use crate::prng::{Prng, Subsystem};
-use crate::world::Kill;
 
 const SHARE: f64 = 0.035;
 const LASTS_MS: u64 = 10_000;

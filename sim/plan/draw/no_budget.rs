@@ -21,21 +21,21 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use ottla::config::store::TIERED;
-use ottla::types::cold::ColdSort;
+use ottla_base::types::cold::ColdSort;
+use ottla_config::config::store::TIERED;
+use ottla_sim_world::disk::damage::{FileDamage, FileKind};
+use ottla_sim_world::net::link::Link;
+use ottla_sim_world::prng::{Prng, Subsystem};
+use ottla_sim_world::world::Kill;
 
 use super::faults;
-use crate::disk::damage::{FileDamage, FileKind};
-use crate::net::link::Link;
-use crate::plan::clients::{
+use crate::clients::{
     AdminAction, AdminPlan, AdminStep, Burst, ConsumerPlan, ProducerPlan, RecordShape,
     ScheduledSeek, Seek, TopicPlan,
 };
-use crate::plan::fault::{Class, Fault};
-use crate::plan::store::{ObjectDamage, PlannedDamage, STORE_URL, StorePlan};
-use crate::plan::{Move, NodeRole, Plan, PlannedMove};
-use crate::prng::{Prng, Subsystem};
-use crate::world::Kill;
+use crate::fault::{Class, Fault};
+use crate::store::{ObjectDamage, PlannedDamage, STORE_URL, StorePlan};
+use crate::{Move, NodeRole, Plan, PlannedMove};
 
 /// One in so many seeds of a single node has such a plan instead. The features need the clusters.
 const NO_BUDGET_EVERY: u64 = 8;

@@ -7,14 +7,14 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use ottla::config::broker::BROKER_OPTIONS;
-use ottla::config::builder::ConfigBuilder;
-use ottla::config::layers::Origin;
-use ottla::config::option::{Kind, Opt, Range};
+use ottla_config::config::broker::BROKER_OPTIONS;
+use ottla_config::config::builder::ConfigBuilder;
+use ottla_config::config::layers::Origin;
+use ottla_config::config::option::{Kind, Opt, Range};
+use ottla_sim_world::prng::Prng;
 
 use super::limits;
-use crate::plan::Plan;
-use crate::prng::Prng;
+use crate::Plan;
 
 /// Options with one of these words are never drawn.
 const NEVER_DRAWN: [&str; 8] = [

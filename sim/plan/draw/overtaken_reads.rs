@@ -1,13 +1,14 @@
 //! Plans in which a few reads hang, while retention and compaction take their segments away.
 
+use ottla_sim_world::disk::device::StalledCalls;
+use ottla_sim_world::prng::Prng;
+
 use super::script::Script;
 use super::stories::STORY_MS;
-use crate::disk::device::StalledCalls;
-use crate::plan::Plan;
-use crate::plan::clients::{ConsumerPlan, ScheduledSeek, Seek, TransactionEnd, TransactionPlan};
-use crate::plan::fault::{Fault, PlannedFault};
-use crate::plan::features::Feature;
-use crate::prng::Prng;
+use crate::Plan;
+use crate::clients::{ConsumerPlan, ScheduledSeek, Seek, TransactionEnd, TransactionPlan};
+use crate::fault::{Fault, PlannedFault};
+use crate::features::Feature;
 
 /// One in so many seeds of a single node has such a plan.
 const OVERTAKEN_EVERY: u64 = 10;

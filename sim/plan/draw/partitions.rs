@@ -3,7 +3,7 @@
 //! Each shape has found bugs in some quorum: a leader that is heard and hears nobody, a node that both
 //! halves can reach, majorities that all differ.
 
-use crate::prng::Prng;
+use ottla_sim_world::prng::Prng;
 
 /// Directions between nodes.
 pub type Cuts = Vec<(usize, usize)>;

@@ -1,16 +1,17 @@
 //! The steps in which stories are written, and the healthy cluster in which they begin.
 
+use ottla_base::types::cold::ColdSort;
+use ottla_sim_world::disk::faults::Fault as DiskFault;
+use ottla_sim_world::net::link::Link;
+use ottla_sim_world::prng::Prng;
+use ottla_sim_world::triggers::{Milestone, Window};
+
 use super::faults::{self, trigger_in};
-use crate::disk::faults::Fault as DiskFault;
-use crate::net::link::Link;
-use crate::plan::clients::{
+use crate::clients::{
     AdminAction, AdminPlan, AdminStep, Burst, ProducerPlan, RecordShape, TopicPlan,
 };
-use crate::plan::fault::{Class, Fault, PlannedFault, ReplicatedLog, Roles, Trigger};
-use crate::plan::{CONTROLLER_PORT, Move, NodeRole, Plan, PlannedMove, VoterChange};
-use crate::prng::Prng;
-use crate::triggers::{Milestone, Window};
-use ottla::types::cold::ColdSort;
+use crate::fault::{Class, Fault, PlannedFault, ReplicatedLog, Roles, Trigger};
+use crate::{CONTROLLER_PORT, Move, NodeRole, Plan, PlannedMove, VoterChange};
 
 /// By then the cluster has formed, and its first topic has records below the recovery point.
 const BEGIN_MS: u64 = 5000;

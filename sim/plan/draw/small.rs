@@ -3,12 +3,13 @@
 //! A large plan tries ten features at once, but each of its rare moments passes only once. A small
 //! one spends its time on failovers and recoveries, and on a second fault soon after them.
 
+use ottla_sim_world::net::link::Link;
+use ottla_sim_world::prng::{Prng, Subsystem};
+
 use super::clients::{self, Swarm};
 use super::faults::{self, Rhythm};
-use crate::net::link::Link;
-use crate::plan::Plan;
-use crate::plan::features::Feature;
-use crate::prng::{Prng, Subsystem};
+use crate::Plan;
+use crate::features::Feature;
 
 /// Of the seeds that are not tiny. A small world costs nearly as much as a large plan.
 const SHARE: f64 = 1.0 / 3.0;

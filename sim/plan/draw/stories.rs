@@ -15,23 +15,24 @@
 //! (`DamageReported`), and must be copied again. This is done only in topics that sync each record.
 //! In a relaxed one, crashes of the peers may leave the damaged replica as the only complete one.
 
-use self::Expectation::{Never, Reaches};
-use super::script::Script;
-use crate::disk::power_loss::SurvivingWrites;
-use crate::plan::clients::AdminAction;
-use crate::plan::fault::{Fault, ReplicatedLog, Rollback};
-use crate::plan::tables::{TableAction, TablePlan, TableStep};
-use crate::plan::{DATA_DIR, LOG_DIRS, Move, Plan, SECOND_DIR};
-use crate::prng::{Prng, Subsystem};
-use crate::triggers::Milestone::{
+use ottla_sim_world::disk::power_loss::SurvivingWrites;
+use ottla_sim_world::prng::{Prng, Subsystem};
+use ottla_sim_world::store::{StoreFault, StoreFaultKind};
+use ottla_sim_world::triggers::Milestone::{
     self, ConfigWritten, ControllerElected, DamagedReplicaReplaced, EligibleReplicaElected,
     IsrGrown, IsrShrunk, LeaderChanged, LeaderLost, LogCompacted, MetadataTruncated,
     PartitionChangeWritten, PartitionMoved, ReassignmentBegun, RecordsAppended, RecordsCopied,
     ReplicaTruncated, ShortReplicaElected, SnapshotInstalled, VotersChanged,
 };
-use crate::triggers::Window;
-use crate::world::Kill;
-use ottla_sim_world::store::{StoreFault, StoreFaultKind};
+use ottla_sim_world::triggers::Window;
+use ottla_sim_world::world::Kill;
+
+use self::Expectation::{Never, Reaches};
+use super::script::Script;
+use crate::clients::AdminAction;
+use crate::fault::{Fault, ReplicatedLog, Rollback};
+use crate::tables::{TableAction, TablePlan, TableStep};
+use crate::{DATA_DIR, LOG_DIRS, Move, Plan, SECOND_DIR};
 
 /// Every story is over by then.
 pub const STORY_MS: u64 = 20_000;

@@ -1,14 +1,14 @@
 //! Some plans have an authorizer, and clients that log in while their rights change.
 
-use crate::plan::drills::Drill;
-use ottla::security::acl::Operation;
+use ottla_security::acl::Operation;
+use ottla_sim_world::prng::Prng;
 
-use crate::plan::Plan;
-use crate::plan::features::Feature;
-use crate::plan::tenants::{
+use crate::Plan;
+use crate::drills::Drill;
+use crate::features::Feature;
+use crate::tenants::{
     AccessChange, Change, GUARDED_TOPIC, PlannedAcl, TenantPlan, TenantRequest, TenantStep,
 };
-use crate::prng::Prng;
 
 const WITH_TENANTS: f64 = 0.35;
 const STEPS_MAX: usize = 300;

@@ -1,7 +1,7 @@
 //! What the plans of many seeds must have, and which plans are refused.
 
 use super::*;
-use crate::plan::clients::ConsumerPlan;
+use crate::clients::ConsumerPlan;
 
 #[test]
 fn a_plan_is_a_function_of_its_seed_and_survives_json() {

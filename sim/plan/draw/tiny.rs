@@ -4,17 +4,18 @@
 //! world has only what its [`Focus`] needs, and its clients hurry: they are drawn for a run that is
 //! [`PACE`] times as long, and then all their pauses are shortened.
 
+use ottla_sim_world::net::link::Link;
+use ottla_sim_world::prng::{Prng, Subsystem};
+
 use super::clients::{self, Swarm};
 use super::faults::{self, Rhythm};
 use super::{SHORT_RUN_MS_MAX, transactors};
-use crate::net::link::Link;
-use crate::plan::Plan;
-use crate::plan::clients::{ConsumerPlan, Interruption, ScheduledSeek, Seek};
-use crate::plan::consumer_members::ConsumerMemberTurn;
-use crate::plan::features::{Feature, Focus};
-use crate::plan::queue::QueueStep;
-use crate::plan::streams::StreamsTurn;
-use crate::prng::{Prng, Subsystem};
+use crate::Plan;
+use crate::clients::{ConsumerPlan, Interruption, ScheduledSeek, Seek};
+use crate::consumer_members::ConsumerMemberTurn;
+use crate::features::{Feature, Focus};
+use crate::queue::QueueStep;
+use crate::streams::StreamsTurn;
 
 /// This share of the seeds gives them about half of the CPU time. With more, a batch misses the bugs
 /// that a large plan shows at once, because it has all features.

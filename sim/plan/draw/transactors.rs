@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use ottla_base::types::cold::ColdCollect;
+use ottla_sim_world::prng::Prng;
+
 use super::clients::PrngStreams;
-use crate::plan::Plan;
-use crate::plan::clients::{
+use crate::Plan;
+use crate::clients::{
     GroupProtocol, TRANSACTION_PARTITIONS, TransactionEnd, TransactionPlan, TransactorPlan,
 };
-use crate::plan::consumer_members::SESSION_MS;
-use crate::plan::features::Feature;
-use crate::prng::Prng;
-use ottla::types::cold::ColdCollect;
+use crate::consumer_members::SESSION_MS;
+use crate::features::Feature;
 
 /// Runs with transactions.
 const SHARE: f64 = 0.35;

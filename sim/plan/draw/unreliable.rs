@@ -6,12 +6,13 @@
 //! syncs off. Every topic needs two replicas for a write there, so no record may be lost. The
 //! stories `old_disk_*` and `one_broker_does_not_sync` aim the same at leaders.
 
+use ottla_base::types::cold::ColdSort;
+use ottla_sim_world::prng::Prng;
+
 use super::faults;
-use crate::plan::Plan;
-use crate::plan::fault::{Class, Fault, PlannedFault, Rollback};
-use crate::plan::features::Feature;
-use crate::prng::Prng;
-use ottla::types::cold::ColdSort;
+use crate::Plan;
+use crate::fault::{Class, Fault, PlannedFault, Rollback};
+use crate::features::Feature;
 
 const CLUSTERS_WITH_UNRELIABLE_NODE: f64 = 0.25;
 const MIN_ISR: &str = "min.insync.replicas";

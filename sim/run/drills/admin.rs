@@ -1,49 +1,49 @@
 //! Drills with the mistakes of administrators. Each gets Kafka's error code, and changes nothing.
 
-use ottla::metadata::image::ConfigResource;
-use ottla::protocol::error::ErrorCode::{
+use ottla_base::types::TopicId;
+use ottla_metadata::image::ConfigResource;
+use ottla_protocol::error::ErrorCode::{
     self, ElectionNotNeeded, InvalidConfig, InvalidPartitions, InvalidReplicaAssignment,
     InvalidReplicationFactor, InvalidRequest, InvalidTopicException, NoReassignmentInProgress,
     PolicyViolation, UnknownTopicId, UnknownTopicOrPartition, UnsupportedEndpointType,
     UnsupportedVersion,
 };
-use ottla::protocol::messages::alter_partition_reassignments_request::{
+use ottla_protocol::messages::alter_partition_reassignments_request::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
-use ottla::protocol::messages::create_partitions_request::{
+use ottla_protocol::messages::create_partitions_request::{
     CreatePartitionsAssignment, CreatePartitionsRequest, CreatePartitionsTopic,
 };
-use ottla::protocol::messages::create_topics_request::{
+use ottla_protocol::messages::create_topics_request::{
     CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
-use ottla::protocol::messages::delete_records_request::{
+use ottla_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
-use ottla::protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
-use ottla::protocol::messages::describe_cluster_request::DescribeClusterRequest;
-use ottla::protocol::messages::describe_configs_request::{
+use ottla_protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
+use ottla_protocol::messages::describe_cluster_request::DescribeClusterRequest;
+use ottla_protocol::messages::describe_configs_request::{
     DescribeConfigsRequest, DescribeConfigsResource,
 };
-use ottla::protocol::messages::describe_producers_request::{self, DescribeProducersRequest};
-use ottla::protocol::messages::describe_topic_partitions_request::{
+use ottla_protocol::messages::describe_producers_request::{self, DescribeProducersRequest};
+use ottla_protocol::messages::describe_topic_partitions_request::{
     Cursor, DescribeTopicPartitionsRequest, TopicRequest,
 };
-use ottla::protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
-use ottla::protocol::messages::incremental_alter_configs_request::{
+use ottla_protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
+use ottla_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
-use ottla::protocol::messages::list_config_resources_request::ListConfigResourcesRequest;
-use ottla::protocol::messages::list_offsets_request::{
+use ottla_protocol::messages::list_config_resources_request::ListConfigResourcesRequest;
+use ottla_protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
-use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
-use ottla::protocol::wire::Text;
-use ottla::types::TopicId;
+use ottla_protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
+use ottla_protocol::wire::Text;
+use ottla_sim_world::world::id_of;
 
 use super::options::{DELETE, SET};
 use super::refusals::{Case, Target, errors};
 use super::{Drills, Outcome, expect};
-use crate::world::id_of;
 
 const STRANGER: i32 = 99;
 

@@ -1,16 +1,16 @@
 //! Drills of a backup: something else deletes its objects, or one broker has other options.
 
-use ottla::remote::bucket::{Bucket, RemoteError};
-use ottla::remote::catalog::CATALOG_KEY;
-use ottla::remote::format::{MANIFEST, folder_of};
-use ottla::remote::point_reader::PointReader;
-use ottla::types::cold::ColdCollect;
-use ottla::types::{Offset, TopicIdPartition};
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{Offset, TopicIdPartition};
+use ottla_sim_plan::store::STORE_URL;
+use ottla_sim_world::store::Objects;
+use ottla_storage::remote::bucket::{Bucket, RemoteError};
+use ottla_storage::remote::catalog::CATALOG_KEY;
+use ottla_storage::remote::format::{MANIFEST, folder_of};
+use ottla_storage::remote::point_reader::PointReader;
 
 use super::{Drills, Outcome, PATIENCE_MS, expect, text};
 use crate::broker::source;
-use crate::plan::store::STORE_URL;
-use crate::store::Objects;
 
 /// Longer than 24 sweeps.
 const AUDIT_MS: u64 = 3 * PATIENCE_MS;

@@ -6,25 +6,25 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
-use ottla::admin::cluster::{self, Partition};
-use ottla::admin::groups::{self, lag, reset};
-use ottla::admin::health::Health;
-use ottla::admin::health::trouble::Kind;
-use ottla::admin::survey::Survey;
-use ottla::admin::transactions::{self, hanging};
-use ottla::admin::users::{self, Password};
-use ottla::admin::{Admin, Error};
-use ottla::client::offsets::Position;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::end_txn_request::EndTxnRequest;
-use ottla::security::sasl::scram::{Hash, ITERATIONS};
-use ottla::security::secret::Secret;
-use ottla::types::Offset;
-use ottla::types::cold::ColdCollect;
+use ottla_admin::cluster::{self, Partition};
+use ottla_admin::groups::{self, lag, reset};
+use ottla_admin::health::Health;
+use ottla_admin::health::trouble::Kind;
+use ottla_admin::survey::Survey;
+use ottla_admin::transactions::{self, hanging};
+use ottla_admin::users::{self, Password};
+use ottla_admin::{Admin, Error};
+use ottla_base::types::Offset;
+use ottla_base::types::cold::ColdCollect;
+use ottla_client::client::offsets::Position;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::end_txn_request::EndTxnRequest;
+use ottla_security::sasl::scram::{Hash, ITERATIONS};
+use ottla_security::secret::Secret;
+use ottla_sim_world::world::Kill;
 
 use super::refusals::Target;
 use super::{Boxed, Drills, Outcome, PATIENCE_MS, batch, expect, expect_code, text};
-use crate::world::Kill;
 
 /// Of the user and of the group.
 const NAME: &str = "interrupted";

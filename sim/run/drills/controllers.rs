@@ -1,52 +1,52 @@
 //! Drills at the listener of the controllers: requests of nodes that are behind, or wrongly configured.
 
-use ottla::client::envelope::Caller;
-use ottla::protocol::error::ErrorCode::{
+use ottla_base::types::{DirectoryId, Uuid};
+use ottla_client::client::envelope::Caller;
+use ottla_protocol::error::ErrorCode::{
     DuplicateBrokerRegistration, DuplicateVoter, FencedLeaderEpoch, InconsistentClusterId,
     InvalidRegistration, InvalidRequest, InvalidUpdateVersion, InvalidVoterKey, NotController,
     RequestTimedOut, SnapshotNotFound, StaleBrokerEpoch, UnknownLeaderEpoch, UnknownTopicId,
     UnknownTopicOrPartition, UnsupportedVersion, VoterNotFound,
 };
-use ottla::protocol::frame::decode_response;
-use ottla::protocol::messages::add_raft_voter_request::{self as add_voter, AddRaftVoterRequest};
-use ottla::protocol::messages::allocate_producer_ids_request::AllocateProducerIdsRequest;
-use ottla::protocol::messages::alter_partition_request::{
+use ottla_protocol::frame::decode_response;
+use ottla_protocol::messages::add_raft_voter_request::{self as add_voter, AddRaftVoterRequest};
+use ottla_protocol::messages::allocate_producer_ids_request::AllocateProducerIdsRequest;
+use ottla_protocol::messages::alter_partition_request::{
     self as alter, AlterPartitionRequest, BrokerState,
 };
-use ottla::protocol::messages::assign_replicas_to_dirs_request::{
+use ottla_protocol::messages::assign_replicas_to_dirs_request::{
     self as assign, AssignReplicasToDirsRequest,
 };
-use ottla::protocol::messages::begin_quorum_epoch_request::BeginQuorumEpochRequest;
-use ottla::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
-use ottla::protocol::messages::broker_registration_request::{BrokerRegistrationRequest, Feature};
-use ottla::protocol::messages::delete_topics_request::DeleteTopicsRequest;
-use ottla::protocol::messages::describe_cluster_request::DescribeClusterRequest;
-use ottla::protocol::messages::describe_quorum_request::{
+use ottla_protocol::messages::begin_quorum_epoch_request::BeginQuorumEpochRequest;
+use ottla_protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
+use ottla_protocol::messages::broker_registration_request::{BrokerRegistrationRequest, Feature};
+use ottla_protocol::messages::delete_topics_request::DeleteTopicsRequest;
+use ottla_protocol::messages::describe_cluster_request::DescribeClusterRequest;
+use ottla_protocol::messages::describe_quorum_request::{
     self as describe_quorum, DescribeQuorumRequest,
 };
-use ottla::protocol::messages::end_quorum_epoch_request::EndQuorumEpochRequest;
-use ottla::protocol::messages::envelope_request::EnvelopeRequest;
-use ottla::protocol::messages::fetch_request::FetchRequest;
-use ottla::protocol::messages::fetch_snapshot_request::{
+use ottla_protocol::messages::end_quorum_epoch_request::EndQuorumEpochRequest;
+use ottla_protocol::messages::envelope_request::EnvelopeRequest;
+use ottla_protocol::messages::fetch_request::FetchRequest;
+use ottla_protocol::messages::fetch_snapshot_request::{
     FetchSnapshotRequest, PartitionSnapshot, TopicSnapshot,
 };
-use ottla::protocol::messages::metadata_request::MetadataRequest;
-use ottla::protocol::messages::remove_raft_voter_request::RemoveRaftVoterRequest;
-use ottla::protocol::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
-use ottla::protocol::messages::update_raft_voter_request::{
+use ottla_protocol::messages::metadata_request::MetadataRequest;
+use ottla_protocol::messages::remove_raft_voter_request::RemoveRaftVoterRequest;
+use ottla_protocol::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
+use ottla_protocol::messages::update_raft_voter_request::{
     self as update_voter, UpdateRaftVoterRequest,
 };
-use ottla::protocol::messages::vote_request::{self as vote, VoteRequest};
-use ottla::protocol::wire::{Request, Text};
-use ottla::types::{DirectoryId, Uuid};
+use ottla_protocol::messages::vote_request::{self as vote, VoteRequest};
+use ottla_protocol::wire::{Request, Text};
+use ottla_sim_plan::CONTROLLER_PORT;
+use ottla_sim_workload::voters;
+use ottla_sim_world::net::address_of;
+use ottla_sim_world::world::id_of;
 
 use super::refusals::{Case, Target};
 use super::{Drills, Outcome, PATIENCE_MS, expect, expect_code, text};
 use crate::broker::CLUSTER_ID;
-use crate::net::address_of;
-use crate::plan::CONTROLLER_PORT;
-use crate::workload::voters;
-use crate::world::id_of;
 
 const STRANGER: i32 = 99;
 const CONTROLLER_ENDPOINTS: i8 = 2;

@@ -5,18 +5,18 @@
 
 use std::path::{Path, PathBuf};
 
-use ottla::client::fetch::{FetchOptions, LATEST};
-use ottla::log::txn_index::AbortedTxn;
-use ottla::protocol::error::ErrorCode;
-use ottla::types::{Offset, ProducerId};
+use ottla_base::types::{Offset, ProducerId};
+use ottla_client::client::fetch::{FetchOptions, LATEST};
+use ottla_protocol::error::ErrorCode;
+use ottla_sim_check::state::image::{segment_path, segments};
+use ottla_sim_check::state::log_dir;
+use ottla_sim_plan::{DATA_DIR, SECOND_DIR};
+use ottla_sim_world::disk::files_below;
+use ottla_sim_world::disk::volume::Volume;
+use ottla_sim_world::world::Kill;
+use ottla_storage::log::txn_index::AbortedTxn;
 
 use super::{Drills, Outcome, PATIENCE_MS, SMALL_SEGMENTS, batch, expect, expect_code, text};
-use crate::check::state::image::{segment_path, segments};
-use crate::check::state::log_dir;
-use crate::disk::files_below;
-use crate::disk::volume::Volume;
-use crate::plan::{DATA_DIR, SECOND_DIR};
-use crate::world::Kill;
 
 const THREE_VOTERS: &str = r#"{"leaderId":2,"leaderEpoch":7000,"votedId":-1,"data_version":0,
     "currentVoters":[{"voterId":1},{"voterId":2},{"voterId":3}]}"#;

@@ -5,26 +5,26 @@
 
 use std::path::Path;
 
-use ottla::client::fetch::{EARLIEST, LATEST};
-use ottla::directory::name::METADATA_LOG;
-use ottla::metadata::image::ConfigResource;
-use ottla::protocol::messages::describe_log_dirs_request::DescribeLogDirsRequest;
-use ottla::protocol::records::build::Producer;
-use ottla::types::Offset;
+use ottla_base::types::Offset;
+use ottla_client::client::fetch::{EARLIEST, LATEST};
+use ottla_metadata::image::ConfigResource;
+use ottla_protocol::messages::describe_log_dirs_request::DescribeLogDirsRequest;
+use ottla_protocol::records::build::Producer;
+use ottla_sim_check::state::image::{View, segment_path};
+use ottla_sim_plan::{DATA_DIR, SECOND_DIR};
+use ottla_sim_workload::BROKER_PORT;
+use ottla_sim_world::disk::faults::Fault;
+use ottla_sim_world::disk::power_loss::SurvivingWrites;
+use ottla_sim_world::disk::volume::Volume;
+use ottla_sim_world::net::link::LinkFault;
+use ottla_sim_world::world::{Kill, id_of};
+use ottla_storage::directory::name::METADATA_LOG;
 
 use super::options::{DELETE, SET};
 use super::{
     Drills, FREQUENT_RETENTION, MOVE_REPORTED_MS, Outcome, PATIENCE_MS, SMALL_SEGMENTS, batch,
     expect, text,
 };
-use crate::check::state::image::{View, segment_path};
-use crate::disk::faults::Fault;
-use crate::disk::power_loss::SurvivingWrites;
-use crate::disk::volume::Volume;
-use crate::net::link::LinkFault;
-use crate::plan::{DATA_DIR, SECOND_DIR};
-use crate::workload::BROKER_PORT;
-use crate::world::{Kill, id_of};
 
 const RECORDS: i64 = 8;
 const SYNCED_WITHIN_MS: i32 = 100;

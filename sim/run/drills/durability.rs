@@ -3,29 +3,31 @@
 //! Random faults seldom hit the few milliseconds between the two. Here the disk is slow, and the faults are aimed.
 
 use bytes::Bytes;
-use ottla::client::fetch::{EARLIEST, FetchOptions, FetchTarget, LATEST};
-use ottla::client::fetch_session::request_without_session;
-use ottla::protocol::error::ErrorCode::{self, InvalidProducerEpoch, OutOfOrderSequenceNumber};
-use ottla::protocol::messages::describe_producers_request::{
+use ottla_base::types::Offset;
+use ottla_client::client::fetch::{EARLIEST, FetchOptions, FetchTarget, LATEST};
+use ottla_client::client::fetch_session::request_without_session;
+use ottla_protocol::error::ErrorCode::{self, InvalidProducerEpoch, OutOfOrderSequenceNumber};
+use ottla_protocol::messages::describe_producers_request::{
     DescribeProducersRequest, TopicRequest,
 };
-use ottla::protocol::messages::describe_producers_response::ProducerState;
-use ottla::protocol::messages::fetch_request::FetchRequest;
-use ottla::protocol::messages::list_offsets_request::{
+use ottla_protocol::messages::describe_producers_response::ProducerState;
+use ottla_protocol::messages::fetch_request::FetchRequest;
+use ottla_protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
-use ottla::protocol::messages::metadata_request::MetadataRequest;
-use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
-use ottla::types::Offset;
+use ottla_protocol::messages::metadata_request::MetadataRequest;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+use ottla_sim_check::state::image::segment_path;
+use ottla_sim_plan::EARLY_SNAPSHOTS;
+use ottla_sim_world::disk::faults::Fault;
+use ottla_sim_world::disk::power_loss::SurvivingWrites;
+use ottla_sim_world::world::Kill;
 
 use super::refusals::Target;
-use super::{Drills, FREQUENT_RETENTION, Outcome, PROMPT_MS, SMALL_SEGMENTS, batch};
-use super::{expect, expect_code, text};
-use crate::check::state::image::segment_path;
-use crate::disk::faults::Fault;
-use crate::disk::power_loss::SurvivingWrites;
-use crate::plan::EARLY_SNAPSHOTS;
-use crate::world::Kill;
+use super::{
+    Drills, FREQUENT_RETENTION, Outcome, PROMPT_MS, SMALL_SEGMENTS, batch, expect, expect_code,
+    text,
+};
 
 const SYNC_MS: u64 = 5;
 const ROUNDS: usize = 12;

@@ -2,25 +2,25 @@
 
 use std::path::Path;
 
-use ottla::directory::name::METADATA_LOG;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
-use ottla::protocol::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
-use ottla::quorum::raft::messages::{FetchCheck, FetchRequest};
-use ottla::quorum::snapshot::SnapshotId;
-use ottla::quorum::voters::ReplicaKey;
-use ottla::quorum::wire;
-use ottla::types::{NodeId, Offset};
+use ottla_base::types::{NodeId, Offset};
+use ottla_controller::quorum::raft::messages::{FetchCheck, FetchRequest};
+use ottla_controller::quorum::snapshot::SnapshotId;
+use ottla_controller::quorum::voters::ReplicaKey;
+use ottla_controller::quorum::wire;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
+use ottla_protocol::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
+use ottla_sim_plan::DATA_DIR;
+use ottla_sim_plan::fault::ReplicatedLog;
+use ottla_sim_workload::voters;
+use ottla_sim_world::net::link::LinkFault;
+use ottla_sim_world::world::{Kill, id_of};
+use ottla_storage::directory::name::METADATA_LOG;
 
 use super::options::{SAFE_DOWNGRADE, UPGRADE};
 use super::refusals::Target;
 use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, expect, expect_code, text};
 use crate::broker::CLUSTER_ID;
-use crate::net::link::LinkFault;
-use crate::plan::DATA_DIR;
-use crate::plan::fault::ReplicatedLog;
-use crate::workload::voters;
-use crate::world::{Kill, id_of};
 
 /// Two rounds of an election: the votes of the first one may be split.
 const ELECTION_MS: u64 = 5000;

@@ -2,27 +2,27 @@
 
 use std::path::Path;
 
-use ottla::client::fetch::{FetchOptions, FetchTarget, LATEST};
-use ottla::client::fetch_session::request_without_session;
-use ottla::metadata::topic::LeaderRecoveryState;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::describe_log_dirs_request::DescribeLogDirsRequest;
-use ottla::protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
-use ottla::protocol::messages::fetch_request::ReplicaState;
-use ottla::protocol::messages::metadata_request::MetadataRequest;
-use ottla::protocol::messages::unregister_broker_request::UnregisterBrokerRequest;
-use ottla::types::{LeaderEpoch, Offset};
+use ottla_base::types::{LeaderEpoch, Offset};
+use ottla_client::client::fetch::{FetchOptions, FetchTarget, LATEST};
+use ottla_client::client::fetch_session::request_without_session;
+use ottla_metadata::topic::LeaderRecoveryState;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_log_dirs_request::DescribeLogDirsRequest;
+use ottla_protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
+use ottla_protocol::messages::fetch_request::ReplicaState;
+use ottla_protocol::messages::metadata_request::MetadataRequest;
+use ottla_protocol::messages::unregister_broker_request::UnregisterBrokerRequest;
+use ottla_sim_check::state::log_dir;
+use ottla_sim_plan::{DATA_DIR, SECOND_DIR};
+use ottla_sim_world::disk::faults::Fault;
+use ottla_sim_world::disk::power_loss::SurvivingWrites;
+use ottla_sim_world::disk::volume::Volume;
+use ottla_sim_world::world::{Kill, id_of};
 
 use super::refusals::Target;
 use super::{
     Drills, MOVE_REPORTED_MS, Outcome, PATIENCE_MS, PROMPT_MS, batch, expect, expect_code, text,
 };
-use crate::check::state::log_dir;
-use crate::disk::faults::Fault;
-use crate::disk::power_loss::SurvivingWrites;
-use crate::disk::volume::Volume;
-use crate::plan::{DATA_DIR, SECOND_DIR};
-use crate::world::{Kill, id_of};
 
 /// The controller looks every five minutes for leaders that are missing or not the preferred ones.
 const PERIODIC_ELECTION_MS: u64 = 360_000;

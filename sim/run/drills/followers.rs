@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::produce_request::{PartitionProduceData, ProduceRequest};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::produce_request::{PartitionProduceData, ProduceRequest};
+use ottla_sim_workload::BROKER_PORT;
+use ottla_sim_world::net::link::LinkFault;
+use ottla_sim_world::world::{Kill, id_of};
 
 use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, batch, expect_code};
-use crate::net::link::LinkFault;
-use crate::workload::BROKER_PORT;
-use crate::world::{Kill, id_of};
 
 /// One batch fills the response for its partition.
 const SMALL_FETCHES: [(&str, &str); 2] =

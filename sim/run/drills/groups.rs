@@ -1,29 +1,29 @@
 //! Drills with the group coordinator of one node: members that make mistakes, and limits.
 
 use bytes::{BufMut, Bytes};
-use ottla::protocol::error::ErrorCode::{
+use ottla_base::types::TopicId;
+use ottla_protocol::error::ErrorCode::{
     self, GroupIdNotFound, GroupMaxSizeReached, GroupSubscribedToTopic, IllegalGeneration,
     InconsistentGroupProtocol, InvalidGroupId, InvalidRegularExpression, InvalidRequest,
     InvalidSessionTimeout, NonEmptyGroup, OffsetMetadataTooLarge, RebalanceInProgress,
     StaleMemberEpoch, UnknownMemberId, UnknownTopicId, UnsupportedAssignor, UnsupportedVersion,
 };
-use ottla::protocol::messages::consumer_group_describe_request::ConsumerGroupDescribeRequest;
-use ottla::protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
-use ottla::protocol::messages::delete_groups_request::DeleteGroupsRequest;
-use ottla::protocol::messages::describe_groups_request::DescribeGroupsRequest;
-use ottla::protocol::messages::heartbeat_request::HeartbeatRequest;
-use ottla::protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
-use ottla::protocol::messages::join_group_response::JoinGroupResponse;
-use ottla::protocol::messages::leave_group_request::{LeaveGroupRequest, MemberIdentity};
-use ottla::protocol::messages::offset_commit_request::{
+use ottla_protocol::messages::consumer_group_describe_request::ConsumerGroupDescribeRequest;
+use ottla_protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
+use ottla_protocol::messages::delete_groups_request::DeleteGroupsRequest;
+use ottla_protocol::messages::describe_groups_request::DescribeGroupsRequest;
+use ottla_protocol::messages::heartbeat_request::HeartbeatRequest;
+use ottla_protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
+use ottla_protocol::messages::join_group_response::JoinGroupResponse;
+use ottla_protocol::messages::leave_group_request::{LeaveGroupRequest, MemberIdentity};
+use ottla_protocol::messages::offset_commit_request::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use ottla::protocol::messages::offset_delete_request::{
+use ottla_protocol::messages::offset_delete_request::{
     OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
 };
-use ottla::protocol::messages::sync_group_request::SyncGroupRequest;
-use ottla::protocol::wire::Text;
-use ottla::types::TopicId;
+use ottla_protocol::messages::sync_group_request::SyncGroupRequest;
+use ottla_protocol::wire::Text;
 
 use super::refusals::{Case, Target, errors};
 use super::{Drills, Outcome, PATIENCE_MS, expect, text};

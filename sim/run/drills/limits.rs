@@ -2,32 +2,32 @@
 
 use std::time::Duration;
 
-use ottla::client::ClientOptions;
-use ottla::client::connection::Connection;
-use ottla::client::fetch::{FetchOptions, FetchTarget};
-use ottla::client::fetch_session::request_without_session;
-use ottla::env::Env;
-use ottla::env::erased::DynEnv;
-use ottla::env::net::{Conn, Net};
-use ottla::metadata::image::ConfigResource;
-use ottla::protocol::error::ErrorCode::{
+use ottla_base::env::Env;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::net::{Conn, Net};
+use ottla_base::types::Offset;
+use ottla_client::client::ClientOptions;
+use ottla_client::client::connection::Connection;
+use ottla_client::client::fetch::{FetchOptions, FetchTarget};
+use ottla_client::client::fetch_session::request_without_session;
+use ottla_metadata::image::ConfigResource;
+use ottla_protocol::error::ErrorCode::{
     FetchSessionIdNotFound, FetchSessionTopicIdError, TopicDeletionDisabled,
     UnknownTopicOrPartition,
 };
-use ottla::protocol::messages::create_topics_request::CreatableTopic;
-use ottla::protocol::messages::delete_topics_request::DeleteTopicsRequest;
-use ottla::protocol::messages::describe_configs_request::DescribeConfigsRequest;
-use ottla::protocol::messages::fetch_request::FetchRequest;
-use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
-use ottla::protocol::wire::Text;
-use ottla::types::Offset;
+use ottla_protocol::messages::create_topics_request::CreatableTopic;
+use ottla_protocol::messages::delete_topics_request::DeleteTopicsRequest;
+use ottla_protocol::messages::describe_configs_request::DescribeConfigsRequest;
+use ottla_protocol::messages::fetch_request::FetchRequest;
+use ottla_protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
+use ottla_protocol::wire::Text;
+use ottla_sim_workload::BROKER_PORT;
+use ottla_sim_world::net::address_of;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::admin::describe;
 use super::refusals::Target;
 use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, expect, text};
-use crate::net::address_of;
-use crate::workload::BROKER_PORT;
 
 /// How long a peer may stall within a request or a response while nobody waits for its memory.
 const STALL_MS: u64 = 60_000;

@@ -2,25 +2,25 @@
 
 use std::path::Path;
 
-use ottla::client::fetch::{EARLIEST, FetchOptions, LATEST};
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::create_topics_request::CreatableTopic;
-use ottla::protocol::messages::delete_records_request::{
+use ottla_base::types::{Offset, ProducerId};
+use ottla_client::client::fetch::{EARLIEST, FetchOptions, LATEST};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::create_topics_request::CreatableTopic;
+use ottla_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
-use ottla::protocol::messages::init_producer_id_request::InitProducerIdRequest;
-use ottla::protocol::records::build::Producer;
-use ottla::types::{Offset, ProducerId};
+use ottla_protocol::messages::init_producer_id_request::InitProducerIdRequest;
+use ottla_protocol::records::build::Producer;
+use ottla_sim_check::state::image::newest_snapshot;
+use ottla_sim_plan::DATA_DIR;
+use ottla_sim_world::disk::files_below;
+use ottla_sim_world::disk::volume::Volume;
+use ottla_sim_world::world::Kill;
 
 use super::{
     Drills, FREQUENT_RETENTION, Outcome, PATIENCE_MS, SMALL_SEGMENTS, batch, expect, expect_code,
     text,
 };
-use crate::check::state::image::newest_snapshot;
-use crate::disk::files_below;
-use crate::disk::volume::Volume;
-use crate::plan::DATA_DIR;
-use crate::world::Kill;
 
 /// Files that a checkpoint or a snapshot may have open beside a drill.
 const FILES_BESIDE_MAX: usize = 16;

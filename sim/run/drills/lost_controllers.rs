@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
-use ottla::config::schemas;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
-use ottla::protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
-use ottla::protocol::wire::Text;
-use ottla::types::cold::ColdSort;
+use ottla_base::types::cold::ColdSort;
+use ottla_config::config::schemas;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
+use ottla_protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
+use ottla_protocol::wire::Text;
+use ottla_sim_world::disk::power_loss::SurvivingWrites;
+use ottla_sim_world::disk::volume::Volume;
+use ottla_sim_world::net::link::LinkFault;
+use ottla_sim_world::world::Kill;
 
 use super::{Drills, Outcome, PATIENCE_MS, expect, expect_code};
 use crate::broker::{CLUSTER_ID, CLUSTER_ID_FLAG, RECOVER_QUORUM_FLAG};
-use crate::disk::power_loss::SurvivingWrites;
-use crate::disk::volume::Volume;
-use crate::net::link::LinkFault;
-use crate::world::Kill;
 
 /// A tick of the leader, a fetch timeout, and two rounds of an election.
 const HANDOVER_MS: u64 = 10_000;

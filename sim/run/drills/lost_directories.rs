@@ -2,20 +2,20 @@
 
 use std::path::Path;
 
-use ottla::client::fetch::LATEST;
-use ottla::types::Offset;
+use ottla_base::types::Offset;
+use ottla_client::client::fetch::LATEST;
+use ottla_sim_check::state::image::segment_path;
+use ottla_sim_check::state::log_dir;
+use ottla_sim_plan::{DATA_DIR, SECOND_DIR};
+use ottla_sim_world::disk::faults::Fault;
+use ottla_sim_world::disk::power_loss::SurvivingWrites;
+use ottla_sim_world::disk::volume::Volume;
+use ottla_sim_world::world::{Kill, id_of};
 
 use super::{
     Drills, MOVE_REPORTED_MS, Outcome, PATIENCE_MS, PROMPT_MS, SMALL_SEGMENTS, batch, expect,
 };
-use crate::check::state::image::segment_path;
-use crate::check::state::log_dir;
-use crate::disk::faults::Fault;
-use crate::disk::power_loss::SurvivingWrites;
-use crate::disk::volume::Volume;
 use crate::nemesis::replace_unneeded_disk;
-use crate::plan::{DATA_DIR, SECOND_DIR};
-use crate::world::{Kill, id_of};
 
 impl Drills {
     /// A log disappears before the controller has heard that it moved. It does not begin empty in its old place.

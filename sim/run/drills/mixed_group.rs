@@ -1,21 +1,19 @@
 //! A drill with a consumer group that has members of both protocols (KIP-848).
 
-use ottla::protocol::error::ErrorCode::{
+use ottla_protocol::error::ErrorCode::{
     self, FencedInstanceId, GroupIdNotFound, IllegalGeneration, InconsistentGroupProtocol,
     StaleMemberEpoch, UnknownMemberId,
 };
-use ottla::protocol::messages::consumer_group_describe_request::ConsumerGroupDescribeRequest;
-use ottla::protocol::messages::consumer_group_heartbeat_request::{
+use ottla_protocol::messages::consumer_group_describe_request::ConsumerGroupDescribeRequest;
+use ottla_protocol::messages::consumer_group_heartbeat_request::{
     ConsumerGroupHeartbeatRequest, TopicPartitions,
 };
-use ottla::protocol::messages::heartbeat_request::HeartbeatRequest;
-use ottla::protocol::messages::join_group_request::JoinGroupRequest;
-use ottla::protocol::messages::leave_group_request::{LeaveGroupRequest, MemberIdentity};
-use ottla::protocol::messages::offset_fetch_request::{
-    OffsetFetchRequest, OffsetFetchRequestGroup,
-};
-use ottla::protocol::messages::sync_group_request::SyncGroupRequest;
-use ottla::protocol::wire::Text;
+use ottla_protocol::messages::heartbeat_request::HeartbeatRequest;
+use ottla_protocol::messages::join_group_request::JoinGroupRequest;
+use ottla_protocol::messages::leave_group_request::{LeaveGroupRequest, MemberIdentity};
+use ottla_protocol::messages::offset_fetch_request::{OffsetFetchRequest, OffsetFetchRequestGroup};
+use ottla_protocol::messages::sync_group_request::SyncGroupRequest;
+use ottla_protocol::wire::Text;
 
 use super::groups::{SESSION_MS, SMALL_OFFSETS_TOPIC};
 use super::refusals::{Case, Target};

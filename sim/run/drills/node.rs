@@ -2,22 +2,22 @@
 
 use std::path::Path;
 
-use ottla::client::fetch::{EARLIEST, LATEST};
-use ottla::env::Env;
-use ottla::env::net::{Conn, Net};
-use ottla::protocol::error::ErrorCode;
-use ottla::types::Offset;
+use ottla_base::env::Env;
+use ottla_base::env::net::{Conn, Net};
+use ottla_base::types::Offset;
+use ottla_client::client::fetch::{EARLIEST, LATEST};
+use ottla_protocol::error::ErrorCode;
+use ottla_sim_plan::{DATA_DIR, SECOND_DIR};
+use ottla_sim_workload::BROKER_PORT;
+use ottla_sim_world::disk::damage::FileKind;
+use ottla_sim_world::disk::files_below;
+use ottla_sim_world::net::address_of;
+use ottla_sim_world::world::Kill;
 use tokio::io::AsyncWriteExt;
 
 use super::{
     Drills, Outcome, PROMPT_MS, RETENTION_PASS_MS, SMALL_SEGMENTS, expect, expect_code, text,
 };
-use crate::disk::damage::FileKind;
-use crate::disk::files_below;
-use crate::net::address_of;
-use crate::plan::{DATA_DIR, SECOND_DIR};
-use crate::workload::BROKER_PORT;
-use crate::world::Kill;
 
 impl Drills {
     /// A relaxed topic is synced after `flush.messages` records or `flush.ms`, and before a change to the

@@ -1,17 +1,17 @@
 //! Drills that change options and features while the cluster runs.
 
-use ottla::metadata::image::ConfigResource;
-use ottla::protocol::error::ErrorCode::{self, InvalidConfig, InvalidRequest, MessageTooLarge};
-use ottla::protocol::messages::incremental_alter_configs_request::{
+use ottla_metadata::image::ConfigResource;
+use ottla_protocol::error::ErrorCode::{self, InvalidConfig, InvalidRequest, MessageTooLarge};
+use ottla_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
-use ottla::protocol::messages::unregister_controller_request::UnregisterControllerRequest;
-use ottla::protocol::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
-use ottla::protocol::wire::Text;
+use ottla_protocol::messages::unregister_controller_request::UnregisterControllerRequest;
+use ottla_protocol::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
+use ottla_protocol::wire::Text;
+use ottla_sim_world::world::id_of;
 
 use super::refusals::Target;
 use super::{Drills, Outcome, PATIENCE_MS, expect, expect_code};
-use crate::world::id_of;
 
 pub const SET: i8 = 0;
 pub const DELETE: i8 = 1;

@@ -1,22 +1,22 @@
 //! A drill with a share group: the moments at which a queue may skip records, stall, or tell a wrong lag.
 
-use ottla::client::{Client, check_error_code};
-use ottla::env::erased::DynEnv;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::delete_groups_request::DeleteGroupsRequest;
-use ottla::protocol::messages::share_group_describe_request::ShareGroupDescribeRequest;
-use ottla::protocol::messages::share_group_heartbeat_request::ShareGroupHeartbeatRequest;
-use ottla::protocol::messages::share_group_heartbeat_response::ShareGroupHeartbeatResponse;
-use ottla::protocol::messages::{
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::TopicId;
+use ottla_client::client::{Client, check_error_code};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::delete_groups_request::DeleteGroupsRequest;
+use ottla_protocol::messages::share_group_describe_request::ShareGroupDescribeRequest;
+use ottla_protocol::messages::share_group_heartbeat_request::ShareGroupHeartbeatRequest;
+use ottla_protocol::messages::share_group_heartbeat_response::ShareGroupHeartbeatResponse;
+use ottla_protocol::messages::{
     read_share_group_state_summary_request as summary, share_fetch_request as fetch,
 };
-use ottla::types::TopicId;
+use ottla_sim_invariants::queues::{ACCEPT, RELEASE};
+use ottla_sim_workload::queue::requests::Group;
+use ottla_sim_world::world::Kill;
 
 use super::groups::SMALL_OFFSETS_TOPIC;
 use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, expect, expect_code, text};
-use crate::invariants::queues::{ACCEPT, RELEASE};
-use crate::workload::queue::requests::Group;
-use crate::world::Kill;
 
 const GROUP: &str = "drill-queue";
 /// Shorter than a lock, and than the time after which a leader asks whether its state was reset.

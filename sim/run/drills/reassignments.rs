@@ -5,23 +5,23 @@
 
 use std::collections::BTreeSet;
 
-use ottla::admin::cluster::{Partition, PartitionId};
-use ottla::admin::reassignment::file::Assignment;
-use ottla::admin::reassignment::layout::{Balanced, Layout};
-use ottla::admin::reassignment::running::Running;
-use ottla::admin::reassignment::throttle::Rates;
-use ottla::admin::reassignment::{self, Plan, Report, removal};
-use ottla::admin::{Admin, Error};
-use ottla::client::fetch::LATEST;
-use ottla::metadata::image::ConfigResource;
-use ottla::protocol::error::ErrorCode;
-use ottla::types::NodeId;
-use ottla::types::cold::ColdCollect;
+use ottla_admin::cluster::{Partition, PartitionId};
+use ottla_admin::reassignment::file::Assignment;
+use ottla_admin::reassignment::layout::{Balanced, Layout};
+use ottla_admin::reassignment::running::Running;
+use ottla_admin::reassignment::throttle::Rates;
+use ottla_admin::reassignment::{self, Plan, Report, removal};
+use ottla_admin::{Admin, Error};
+use ottla_base::types::NodeId;
+use ottla_base::types::cold::ColdCollect;
+use ottla_client::client::fetch::LATEST;
+use ottla_metadata::image::ConfigResource;
+use ottla_protocol::error::ErrorCode;
+use ottla_sim_check::state::log_dir;
+use ottla_sim_plan::SECOND_DIR;
+use ottla_sim_world::world::{Kill, id_of, node_of};
 
 use super::{Boxed, Drills, Outcome, PATIENCE_MS, batch, expect, expect_code, text};
-use crate::check::state::log_dir;
-use crate::plan::SECOND_DIR;
-use crate::world::{Kill, id_of, node_of};
 
 const PARTITIONS: i32 = 6;
 const REPLICATION_FACTOR: usize = 2;

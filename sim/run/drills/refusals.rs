@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
-use ottla::client::{Client, ClientOptions};
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::wire::Request;
+use ottla_client::client::{Client, ClientOptions};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::wire::Request;
+use ottla_sim_plan::CONTROLLER_PORT;
+use ottla_sim_workload::BROKER_PORT;
+use ottla_sim_world::net::address_of;
 
 use super::{Boxed, Drills, Outcome, expect};
-use crate::net::address_of;
-use crate::plan::CONTROLLER_PORT;
-use crate::workload::BROKER_PORT;
 
 /// What makes a valid request wrong, and the error for that.
 pub type Case<'a, R> = (&'a (dyn Fn(&mut R) + Sync), ErrorCode);
@@ -104,7 +104,7 @@ impl Drills {
 
 #[cfg(test)]
 mod tests {
-    use ottla::protocol::messages::leave_group_response::{LeaveGroupResponse, MemberResponse};
+    use ottla_protocol::messages::leave_group_response::{LeaveGroupResponse, MemberResponse};
 
     use super::*;
 

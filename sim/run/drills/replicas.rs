@@ -2,25 +2,25 @@
 
 use std::collections::BTreeSet;
 
-use ottla::client::fetch::{EARLIEST, LATEST};
-use ottla::metadata::image::ConfigResource;
-use ottla::metadata::topic::LeaderRecoveryState;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::alter_partition_reassignments_request::{
+use ottla_base::types::Offset;
+use ottla_base::types::cold::ColdCollect;
+use ottla_client::client::fetch::{EARLIEST, LATEST};
+use ottla_metadata::image::ConfigResource;
+use ottla_metadata::topic::LeaderRecoveryState;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::alter_partition_reassignments_request::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
-use ottla::protocol::messages::create_topics_request::CreatableTopic;
-use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
-use ottla::types::Offset;
-use ottla::types::cold::ColdCollect;
+use ottla_protocol::messages::create_topics_request::CreatableTopic;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use ottla_sim_workload::BROKER_PORT;
+use ottla_sim_world::net::link::LinkFault;
+use ottla_sim_world::world::{Kill, id_of, node_of};
 
 use super::options::{DELETE, SET};
 use super::{
     Drills, Outcome, PATIENCE_MS, PROMPT_MS, SMALL_SEGMENTS, batch, expect, expect_code, text,
 };
-use crate::net::link::LinkFault;
-use crate::workload::BROKER_PORT;
-use crate::world::{Kill, id_of, node_of};
 
 /// Less than `replica.fetch.wait.max.ms`.
 const COMMIT_MS: u64 = 400;

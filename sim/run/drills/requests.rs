@@ -1,37 +1,35 @@
 //! Drills with requests that are valid, and that ordinary clients seldom send.
 
 use bytes::Bytes;
-use ottla::client::fetch::FetchOptions;
-use ottla::client::group::Committer;
-use ottla::client::{Client, Topic};
-use ottla::env::Env;
-use ottla::env::erased::DynEnv;
-use ottla::env::net::{Conn, Net};
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::frame::{decode_response, encode_request};
-use ottla::protocol::messages::api_versions_request::ApiVersionsRequest;
-use ottla::protocol::messages::delete_records_request::{
+use ottla_base::env::Env;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::net::{Conn, Net};
+use ottla_base::types::{NodeId, Offset};
+use ottla_client::client::fetch::FetchOptions;
+use ottla_client::client::group::Committer;
+use ottla_client::client::{Client, Topic};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::frame::{decode_response, encode_request};
+use ottla_protocol::messages::api_versions_request::ApiVersionsRequest;
+use ottla_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
-use ottla::protocol::messages::end_txn_request::EndTxnRequest;
-use ottla::protocol::messages::find_coordinator_request::FindCoordinatorRequest;
-use ottla::protocol::messages::init_producer_id_request::InitProducerIdRequest;
-use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
-use ottla::protocol::messages::offset_fetch_request::{
-    OffsetFetchRequest, OffsetFetchRequestGroup,
-};
-use ottla::protocol::wire::Text;
-use ottla::protocol::wire::writer::Writer;
-use ottla::types::{NodeId, Offset};
+use ottla_protocol::messages::end_txn_request::EndTxnRequest;
+use ottla_protocol::messages::find_coordinator_request::FindCoordinatorRequest;
+use ottla_protocol::messages::init_producer_id_request::InitProducerIdRequest;
+use ottla_protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
+use ottla_protocol::messages::offset_fetch_request::{OffsetFetchRequest, OffsetFetchRequestGroup};
+use ottla_protocol::wire::Text;
+use ottla_protocol::wire::writer::Writer;
+use ottla_sim_plan::{DATA_DIR, SECOND_DIR};
+use ottla_sim_workload::BROKER_PORT;
+use ottla_sim_world::net::address_of;
+use ottla_sim_world::net::link::LinkFault;
+use ottla_sim_world::world::node_of;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::refusals::Target;
 use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, batch, expect, expect_code, text};
-use crate::net::address_of;
-use crate::net::link::LinkFault;
-use crate::plan::{DATA_DIR, SECOND_DIR};
-use crate::workload::BROKER_PORT;
-use crate::world::node_of;
 
 /// Where the version is in the frame of a request.
 const VERSION_BYTES: std::ops::Range<usize> = 6..8;

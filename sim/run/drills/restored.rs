@@ -5,31 +5,31 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ottla::client::store::{PointOutcome, backup_now};
-use ottla::config::store::TIERED;
-use ottla::env::erased::DynEnv;
-use ottla::protocol::error::ErrorCode::{
+use ottla_base::env::erased::DynEnv;
+use ottla_client::client::store::{PointOutcome, backup_now};
+use ottla_config::config::store::TIERED;
+use ottla_protocol::error::ErrorCode::{
     InvalidProducerEpoch, InvalidProducerIdMapping, ProducerFenced,
 };
-use ottla::protocol::messages::add_partitions_to_txn_request::{
+use ottla_protocol::messages::add_partitions_to_txn_request::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnTopic,
 };
-use ottla::protocol::messages::describe_acls_request::DescribeAclsRequest;
-use ottla::protocol::messages::describe_client_quotas_request::DescribeClientQuotasRequest;
-use ottla::protocol::messages::describe_share_group_offsets_request::{
+use ottla_protocol::messages::describe_acls_request::DescribeAclsRequest;
+use ottla_protocol::messages::describe_client_quotas_request::DescribeClientQuotasRequest;
+use ottla_protocol::messages::describe_share_group_offsets_request::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup,
 };
-use ottla::protocol::messages::describe_user_scram_credentials_request::DescribeUserScramCredentialsRequest;
-use ottla::protocol::messages::end_txn_request::EndTxnRequest;
-use ottla::protocol::messages::list_groups_request::ListGroupsRequest;
-use ottla::protocol::wire::{Request, Text};
+use ottla_protocol::messages::describe_user_scram_credentials_request::DescribeUserScramCredentialsRequest;
+use ottla_protocol::messages::end_txn_request::EndTxnRequest;
+use ottla_protocol::messages::list_groups_request::ListGroupsRequest;
+use ottla_protocol::wire::{Request, Text};
+use ottla_sim_world::env::SimEnv;
+use ottla_sim_world::world::{Kill, Running};
 
 use super::refusals::{Target, errors};
 use super::{Drills, Outcome, PATIENCE_MS, expect, text};
 use crate::broker::source;
-use crate::env::SimEnv;
 use crate::restore::SecondCluster;
-use crate::world::{Kill, Running};
 
 /// In a filter of ACLs.
 const ANY: i8 = 1;

@@ -3,13 +3,18 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use ottla::client::fetch::LATEST;
-use ottla::metadata::image::ConfigResource;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::describe_log_dirs_request::DescribeLogDirsRequest;
-use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
-use ottla::quorum::snapshot::SnapshotId;
-use ottla::types::Offset;
+use ottla_base::types::Offset;
+use ottla_client::client::fetch::LATEST;
+use ottla_controller::quorum::snapshot::SnapshotId;
+use ottla_metadata::image::ConfigResource;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_log_dirs_request::DescribeLogDirsRequest;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use ottla_sim_check::state::image::{segment_path, segments};
+use ottla_sim_plan::DATA_DIR;
+use ottla_sim_world::disk::faults::Fault;
+use ottla_sim_world::disk::volume::Volume;
+use ottla_sim_world::world::Kill;
 
 use super::directories::{Change, remove_files};
 use super::options::SET;
@@ -17,11 +22,6 @@ use super::refusals::errors;
 use super::{
     Drills, FREQUENT_RETENTION, Outcome, PATIENCE_MS, PROMPT_MS, batch, expect, expect_code, text,
 };
-use crate::check::state::image::{segment_path, segments};
-use crate::disk::faults::Fault;
-use crate::disk::volume::Volume;
-use crate::plan::DATA_DIR;
-use crate::world::Kill;
 
 /// Where the fields of a batch are that its checksum does not cover.
 const BASE_OFFSET_AT: usize = 0;

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use ottla_sim_plan::Plan;
+use ottla_sim_plan::drills::Drill;
 use serde::{Deserialize, Serialize};
-
-use crate::plan::Plan;
-use crate::plan::drills::Drill;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tally {

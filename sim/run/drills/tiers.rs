@@ -3,31 +3,24 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ottla::client::fetch::{EARLIEST_LOCAL, FetchOptions};
-use ottla::client::{CallError, Client, Topic};
-use ottla::config::store::TIERED;
-use ottla::env::erased::DynEnv;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::records::build::Producer;
-use ottla::remote::format::{MANIFEST, folder_of, manifest_key};
-use ottla::types::cold::ColdCollect;
-use ottla::types::{LeaderEpoch, Offset, ProducerId};
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{LeaderEpoch, Offset, ProducerId};
+use ottla_client::client::fetch::{EARLIEST_LOCAL, FetchOptions};
+use ottla_client::client::{CallError, Client, Topic};
+use ottla_config::config::store::TIERED;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::records::build::Producer;
+use ottla_sim_plan::store::{QUARANTINE, STORE_URL};
+use ottla_sim_world::net::link::LinkFault;
+use ottla_sim_world::store::{Objects, StoreFault, StoreFaultKind};
+use ottla_sim_world::world::{Kill, id_of};
+use ottla_storage::remote::format::{MANIFEST, folder_of, manifest_key};
 
-use super::Drills;
-use super::Outcome;
-use super::PATIENCE_MS;
-use super::PROMPT_MS;
-use super::SMALL_SEGMENTS;
-use super::batch;
-use super::expect;
-use super::text;
+use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, SMALL_SEGMENTS, batch, expect, text};
 use crate::broker::source;
-use crate::net::link::LinkFault;
-use crate::plan::store::{QUARANTINE, STORE_URL};
-use crate::store::{Objects, StoreFault, StoreFaultKind};
-use crate::world::{Kill, id_of};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
 
 const TIERS: [(&str, &str); 5] = [
     (TIERED, "true"),

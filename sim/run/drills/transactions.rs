@@ -1,37 +1,37 @@
 //! Drills with the transactions of one node: a producer that makes mistakes, and markers that fail.
 
 use bytes::Bytes;
-use ottla::client::fetch::FetchOptions;
-use ottla::log::txn_index::ENTRY_BYTES;
-use ottla::metadata::image::ConfigResource;
-use ottla::protocol::error::ErrorCode::{
+use ottla_base::types::{Offset, ProducerId, TopicId};
+use ottla_client::client::fetch::FetchOptions;
+use ottla_metadata::image::ConfigResource;
+use ottla_protocol::error::ErrorCode::{
     self, InvalidGroupId, InvalidProducerIdMapping, InvalidRegularExpression, InvalidRequest,
     InvalidTransactionTimeout, InvalidTxnState, OperationNotAttempted, OutOfOrderSequenceNumber,
     ProducerFenced, TransactionAbortable, UnknownMemberId, UnknownTopicOrPartition,
 };
-use ottla::protocol::messages::add_offsets_to_txn_request::AddOffsetsToTxnRequest;
-use ottla::protocol::messages::add_partitions_to_txn_request::{
+use ottla_protocol::messages::add_offsets_to_txn_request::AddOffsetsToTxnRequest;
+use ottla_protocol::messages::add_partitions_to_txn_request::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnTopic,
 };
-use ottla::protocol::messages::describe_transactions_request::DescribeTransactionsRequest;
-use ottla::protocol::messages::end_txn_request::EndTxnRequest;
-use ottla::protocol::messages::find_coordinator_request::FindCoordinatorRequest;
-use ottla::protocol::messages::init_producer_id_request::InitProducerIdRequest;
-use ottla::protocol::messages::list_transactions_request::ListTransactionsRequest;
-use ottla::protocol::messages::produce_request::ProduceRequest;
-use ottla::protocol::messages::txn_offset_commit_request::{
+use ottla_protocol::messages::describe_transactions_request::DescribeTransactionsRequest;
+use ottla_protocol::messages::end_txn_request::EndTxnRequest;
+use ottla_protocol::messages::find_coordinator_request::FindCoordinatorRequest;
+use ottla_protocol::messages::init_producer_id_request::InitProducerIdRequest;
+use ottla_protocol::messages::list_transactions_request::ListTransactionsRequest;
+use ottla_protocol::messages::produce_request::ProduceRequest;
+use ottla_protocol::messages::txn_offset_commit_request::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
-use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
-use ottla::protocol::wire::{Request, Text};
-use ottla::types::{Offset, ProducerId, TopicId};
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+use ottla_protocol::wire::{Request, Text};
+use ottla_sim_check::state::image::segment_path;
+use ottla_sim_world::disk::faults::Fault;
+use ottla_storage::log::txn_index::ENTRY_BYTES;
 
 use super::groups::SMALL_OFFSETS_TOPIC;
 use super::options::{DELETE, SET};
 use super::refusals::{Case, Target, errors};
 use super::{Drills, Outcome, PATIENCE_MS, expect, text};
-use crate::check::state::image::segment_path;
-use crate::disk::faults::Fault;
 
 const ALONE: [(&str, &str); 3] = [
     ("transaction.state.log.replication.factor", "1"),

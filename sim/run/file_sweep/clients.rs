@@ -3,33 +3,35 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ottla::client::aborted::AbortedTransactions;
-use ottla::client::fetch::{EARLIEST, FetchOptions, FetchTarget, LATEST, fetched_partitions};
-use ottla::client::fetch_session::request_without_session;
-use ottla::client::group::Committer;
-use ottla::client::{CallError, Client, ClientOptions, Topic, check_error_code};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::env::erased::DynEnv;
-use ottla::protocol::messages::create_topics_request::{
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::{NodeId, Offset, ProducerId};
+use ottla_client::client::aborted::AbortedTransactions;
+use ottla_client::client::fetch::{
+    EARLIEST, FetchOptions, FetchTarget, LATEST, fetched_partitions,
+};
+use ottla_client::client::fetch_session::request_without_session;
+use ottla_client::client::group::Committer;
+use ottla_client::client::{CallError, Client, ClientOptions, Topic, check_error_code};
+use ottla_protocol::messages::create_topics_request::{
     CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
-use ottla::protocol::messages::describe_cluster_request::DescribeClusterRequest;
-use ottla::protocol::messages::elect_leaders_request::ElectLeadersRequest;
-use ottla::protocol::messages::end_txn_request::EndTxnRequest;
-use ottla::protocol::messages::find_coordinator_request::FindCoordinatorRequest;
-use ottla::protocol::messages::init_producer_id_request::InitProducerIdRequest;
-use ottla::protocol::messages::produce_request::{
+use ottla_protocol::messages::describe_cluster_request::DescribeClusterRequest;
+use ottla_protocol::messages::elect_leaders_request::ElectLeadersRequest;
+use ottla_protocol::messages::end_txn_request::EndTxnRequest;
+use ottla_protocol::messages::find_coordinator_request::FindCoordinatorRequest;
+use ottla_protocol::messages::init_producer_id_request::InitProducerIdRequest;
+use ottla_protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
-use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
-use ottla::protocol::wire::{Records, Text};
-use ottla::types::{NodeId, Offset, ProducerId};
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+use ottla_protocol::wire::{Records, Text};
+use ottla_sim_workload::BROKER_PORT;
+use ottla_sim_world::net::address_of;
+use ottla_sim_world::world::{id_of, node_of};
 
 use super::Outcome;
-use crate::net::address_of;
-use crate::workload::BROKER_PORT;
-use crate::world::{id_of, node_of};
 
 /// Its start lies within a segment.
 const TRIMMED: &str = "trimmed";

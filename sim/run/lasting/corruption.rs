@@ -4,14 +4,14 @@
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use ottla::types::Offset;
+use ottla_base::types::Offset;
+use ottla_sim_check::state::image::segment_path;
+use ottla_sim_check::state::log_dir;
+use ottla_sim_plan::fault::PlannedFault;
+use ottla_sim_world::prng::Prng;
+use ottla_sim_world::world::id_of;
 
 use super::{ONLY_COPY, Prober, is_on};
-use crate::check::state::image::segment_path;
-use crate::check::state::log_dir;
-use crate::plan::fault::PlannedFault;
-use crate::prng::Prng;
-use crate::world::id_of;
 
 const REPAIRED: &str = "lasting-repaired";
 const OLD_BATCHES: u64 = 8;

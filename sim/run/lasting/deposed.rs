@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::produce_request::{
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
-use ottla::protocol::wire::{Records, Text};
+use ottla_protocol::wire::{Records, Text};
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_plan::fault::Lasting;
+use ottla_sim_world::world::id_of;
 
 use super::{Prober, WRITTEN};
-use crate::invariants::{Invariant, Violation};
-use crate::plan::fault::Lasting;
-use crate::world::id_of;
 
 const NOTICED_WITHIN: Duration = Duration::from_secs(5);
 

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use ottla::metadata::record::MetadataVersion;
-use ottla::metadata::topic::DIRECTORY_UNASSIGNED;
+use ottla_metadata::record::MetadataVersion;
+use ottla_metadata::topic::DIRECTORY_UNASSIGNED;
+use ottla_sim_check::state::log_dir;
+use ottla_sim_invariants::Violation;
+use ottla_sim_plan::fault::{PlannedFault, ReplicatedLog};
+use ottla_sim_plan::{DATA_DIR, SECOND_DIR};
+use ottla_sim_world::disk::device::Sickness;
+use ottla_sim_world::world::id_of;
 
 use super::{Prober, QUICK_ROUNDS, RETRY, SLOW_SYNC, Scene, WRITTEN};
-use crate::check::state::log_dir;
-use crate::disk::device::Sickness;
-use crate::invariants::Violation;
-use crate::plan::fault::{PlannedFault, ReplicatedLog};
-use crate::plan::{DATA_DIR, SECOND_DIR};
-use crate::world::id_of;
 
 /// From the beginning of the fault. The simulated network and disks are slower than real ones.
 const REPLACED_WITHIN: Duration = Duration::from_secs(6);

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ottla::admin::Admin;
-use ottla::admin::mirror::promotion::{OpenTransaction, Promotion, Selection};
-use ottla::admin::mirror::run::{Event, Mirror, Progress};
-use ottla::admin::mirror::trouble::Failed;
-use ottla::admin::mirror::{Clusters, Patterns, Settings};
-use ottla::env::erased::DynEnv;
+use ottla_admin::Admin;
+use ottla_admin::mirror::promotion::{OpenTransaction, Promotion, Selection};
+use ottla_admin::mirror::run::{Event, Mirror, Progress};
+use ottla_admin::mirror::trouble::Failed;
+use ottla_admin::mirror::{Clusters, Patterns, Settings};
+use ottla_base::env::erased::DynEnv;
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_plan::mirror::{Command, Cutover, Side};
 
 use super::Scene;
-use crate::invariants::{Invariant, Violation};
-use crate::plan::mirror::{Command, Cutover, Side};
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(600);
 const IDLE_TIME: Duration = Duration::from_secs(1);

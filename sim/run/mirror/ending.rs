@@ -12,26 +12,24 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ottla::admin::cluster::PartitionId;
-use ottla::admin::coordinators::Coordinators;
-use ottla::admin::mirror::status;
-use ottla::admin::mirror::verify::{Verified, verify};
-use ottla::admin::{Admin, check, only};
-use ottla::client::group::share_offsets::describe_request;
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::env::erased::DynEnv;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::offset_fetch_request::{
-    OffsetFetchRequest, OffsetFetchRequestGroup,
-};
-use ottla::protocol::wire::Text;
+use ottla_admin::cluster::PartitionId;
+use ottla_admin::coordinators::Coordinators;
+use ottla_admin::mirror::status;
+use ottla_admin::mirror::verify::{Verified, verify};
+use ottla_admin::{Admin, check, only};
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_client::client::group::share_offsets::describe_request;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::offset_fetch_request::{OffsetFetchRequest, OffsetFetchRequestGroup};
+use ottla_protocol::wire::Text;
+use ottla_sim_check::mirror::Lag;
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_plan::mirror::{Command, Side, WriterKind};
 
 use super::Scene;
 use super::writers::{GROUP, QUEUE, Writer};
-use crate::check::mirror::Lag;
-use crate::invariants::{Invariant, Violation};
-use crate::plan::mirror::{Command, Side, WriterKind};
 
 /// For each step. A mirror names some stops only after 15 s.
 const STEP_MAX: Duration = Duration::from_secs(60);

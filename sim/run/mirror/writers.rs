@@ -8,37 +8,37 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ottla::admin::cluster::PartitionId;
-use ottla::admin::coordinators::Coordinators::{Groups, Transactions};
-use ottla::admin::{Admin, Error, check, only};
-use ottla::client::group::share_offsets::alter_request;
-use ottla::env::Env;
-use ottla::env::erased::DynEnv;
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::add_offsets_to_txn_request::AddOffsetsToTxnRequest;
-use ottla::protocol::messages::add_partitions_to_txn_request::{
+use ottla_admin::cluster::PartitionId;
+use ottla_admin::coordinators::Coordinators::{Groups, Transactions};
+use ottla_admin::{Admin, Error, check, only};
+use ottla_base::env::Env;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::{Offset, ProducerId};
+use ottla_client::client::group::share_offsets::alter_request;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::add_offsets_to_txn_request::AddOffsetsToTxnRequest;
+use ottla_protocol::messages::add_partitions_to_txn_request::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnTopic,
 };
-use ottla::protocol::messages::end_txn_request::EndTxnRequest;
-use ottla::protocol::messages::init_producer_id_request::InitProducerIdRequest;
-use ottla::protocol::messages::offset_commit_request::{
+use ottla_protocol::messages::end_txn_request::EndTxnRequest;
+use ottla_protocol::messages::init_producer_id_request::InitProducerIdRequest;
+use ottla_protocol::messages::offset_commit_request::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use ottla::protocol::messages::produce_request::{
+use ottla_protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
-use ottla::protocol::messages::txn_offset_commit_request::{
+use ottla_protocol::messages::txn_offset_commit_request::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
-use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
-use ottla::protocol::wire::{Records, Text};
-use ottla::types::{Offset, ProducerId};
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+use ottla_protocol::wire::{Records, Text};
+use ottla_sim_check::mirror::OWN_KEY;
+use ottla_sim_check::mirror::transactions::TransactionBatch;
+use ottla_sim_plan::mirror::{Change, Side, WriterKind, WriterPlan};
 
 use super::Scene;
-use crate::check::mirror::OWN_KEY;
-use crate::check::mirror::transactions::TransactionBatch;
-use crate::plan::mirror::{Change, Side, WriterKind, WriterPlan};
 
 pub(super) const GROUP: &str = "copier";
 pub(super) const QUEUE: &str = "workers";

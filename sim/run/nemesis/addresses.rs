@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_plan::NodeRole;
+use ottla_sim_plan::fault::{Fault, PlannedFault};
+use ottla_sim_world::net::link::LinkFault;
+use ottla_sim_world::world::{Kill, World, id_of};
+
 use super::Nemesis;
-use crate::invariants::{Invariant, Violation};
-use crate::net::link::LinkFault;
-use crate::plan::NodeRole;
-use crate::plan::fault::{Fault, PlannedFault};
-use crate::world::{Kill, World, id_of};
 
 /// A twin waits for a minute, from the first refusal on.
 const TWIN_LIFE_MAX: Duration = Duration::from_secs(90);

@@ -6,15 +6,15 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ottla::env::net::{Conn, Net};
-use ottla::protocol::api::ApiKey;
+use ottla_base::env::net::{Conn, Net};
+use ottla_protocol::api::ApiKey;
+use ottla_sim_check::messages::Fields;
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_world::net::SimNet;
+use ottla_sim_world::prng::Prng;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::Nemesis;
-use crate::check::messages::Fields;
-use crate::invariants::{Invariant, Violation};
-use crate::net::SimNet;
-use crate::prng::Prng;
 
 /// So many requests of each API are copied, and ever fewer of the later ones. Otherwise nearly all
 /// copies would be fetches.

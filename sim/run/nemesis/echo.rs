@@ -6,23 +6,23 @@
 use std::io;
 use std::time::Duration;
 
-use ottla::env::net::{Conn, Net};
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::frame::RequestFrame;
-use ottla::protocol::messages::metadata_request::MetadataRequest;
-use ottla::protocol::messages::produce_request::{ProduceRequest, TopicProduceData};
-use ottla::protocol::messages::write_txn_markers_request::WriteTxnMarkersRequest;
-use ottla::protocol::records::batch::Batch;
-use ottla::protocol::wire::Records;
-use ottla::types::TopicId;
+use ottla_base::env::net::{Conn, Net};
+use ottla_base::types::TopicId;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::frame::RequestFrame;
+use ottla_protocol::messages::metadata_request::MetadataRequest;
+use ottla_protocol::messages::produce_request::{ProduceRequest, TopicProduceData};
+use ottla_protocol::messages::write_txn_markers_request::WriteTxnMarkersRequest;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::wire::Records;
+use ottla_sim_plan::Plan;
+use ottla_sim_workload::Role;
+use ottla_sim_world::net::SimNet;
+use ottla_sim_world::world::World;
 use tokio::io::AsyncWriteExt;
 
 use super::Nemesis;
 use super::copies::{CopyKind, Received};
-use crate::net::SimNet;
-use crate::plan::Plan;
-use crate::workload::Role;
-use crate::world::World;
 
 /// The node may give a request up when its connection closes.
 const CONNECTION_LIFE: Duration = Duration::from_millis(500);
@@ -189,8 +189,8 @@ fn is_idempotent(request: ProduceRequest) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use ottla::protocol::messages::metadata_request::MetadataRequestTopic;
-    use ottla::protocol::wire::Text;
+    use ottla_protocol::messages::metadata_request::MetadataRequestTopic;
+    use ottla_protocol::wire::Text;
 
     use super::*;
 

@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use ottla::directory::name::TopicPartition;
+use ottla_sim_plan::fault::PlannedFault;
+use ottla_sim_world::disk::damage::{FileDamage, FileKind};
+use ottla_sim_world::disk::files_below;
+use ottla_sim_world::world::Kill;
+use ottla_storage::directory::name::TopicPartition;
 
 use super::Nemesis;
-use crate::disk::damage::{FileDamage, FileKind};
-use crate::disk::files_below;
-use crate::plan::fault::PlannedFault;
-use crate::world::Kill;
 
 impl Nemesis {
     /// Damages a drawn file of this kind.

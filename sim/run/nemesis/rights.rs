@@ -2,22 +2,22 @@
 //! APIs asks for. The node must refuse them (`AccessFollowsAcls`).
 
 use bytes::Bytes;
-use ottla::api::table::Api;
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::frame::encode_request;
-use ottla::protocol::messages::sasl_authenticate_request::SaslAuthenticateRequest;
-use ottla::protocol::messages::sasl_handshake_request::SaslHandshakeRequest;
-use ottla::protocol::wire::writer::Writer;
-use ottla::security::acl::Operation;
-use ottla::security::acl::ResourceType::{Cluster, Group, Topic, TransactionalId};
+use ottla_broker::api::table::Api;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::frame::encode_request;
+use ottla_protocol::messages::sasl_authenticate_request::SaslAuthenticateRequest;
+use ottla_protocol::messages::sasl_handshake_request::SaslHandshakeRequest;
+use ottla_protocol::wire::writer::Writer;
+use ottla_security::acl::Operation;
+use ottla_security::acl::ResourceType::{Cluster, Group, Topic, TransactionalId};
+use ottla_sim_check::messages::Fields;
+use ottla_sim_invariants::Invariant::AccessFollowsAcls;
+use ottla_sim_plan::CONTROLLER_PORT;
+use ottla_sim_plan::rights::DeniedUser;
+use ottla_sim_plan::tenants::LOGIN_PORT;
 
 use super::Nemesis;
 use super::copies::{CopyKind, Forbidden, Received};
-use crate::check::messages::Fields;
-use crate::invariants::Invariant::AccessFollowsAcls;
-use crate::plan::CONTROLLER_PORT;
-use crate::plan::rights::DeniedUser;
-use crate::plan::tenants::LOGIN_PORT;
 
 /// Kafka's codes for the types of resources that have options.
 const TOPIC_OPTIONS: i64 = 2;

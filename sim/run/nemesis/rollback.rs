@@ -5,13 +5,14 @@
 
 use std::path::Path;
 
+use ottla_sim_plan::fault::{PlannedFault, Rollback};
+use ottla_sim_plan::{DATA_DIR, SECOND_DIR};
+use ottla_sim_world::disk::files_below;
+use ottla_sim_world::disk::power_loss::SurvivingWrites;
+use ottla_sim_world::disk::volume::Volume;
+use ottla_sim_world::world::Kill;
+
 use super::{METADATA_LOG, METADATA_OFFSET, Nemesis};
-use crate::disk::files_below;
-use crate::disk::power_loss::SurvivingWrites;
-use crate::disk::volume::Volume;
-use crate::plan::fault::{PlannedFault, Rollback};
-use crate::plan::{DATA_DIR, SECOND_DIR};
-use crate::world::Kill;
 
 const META_PROPERTIES: &str = "meta.properties";
 

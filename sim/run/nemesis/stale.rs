@@ -6,14 +6,14 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use ottla::protocol::api::ApiKey;
+use ottla_protocol::api::ApiKey;
+use ottla_sim_check::messages::Fields;
+use ottla_sim_invariants::Invariant::{FencedProducerSilent, OldGenerationFenced};
+use ottla_sim_plan::BROKER_PORT;
+use ottla_sim_workload::member::GROUP as CLASSIC_GROUP;
 
 use super::Nemesis;
 use super::copies::{CopyKind, Forbidden, Received};
-use crate::check::messages::Fields;
-use crate::invariants::Invariant::{FencedProducerSilent, OldGenerationFenced};
-use crate::plan::BROKER_PORT;
-use crate::workload::member::GROUP as CLASSIC_GROUP;
 
 /// Much later, a group may have been deleted, and have reached the same epoch again.
 const DELAY_MS_MAX: u64 = 200;

@@ -8,17 +8,17 @@ use std::io::{self, IoSlice};
 use std::path::Path;
 
 use madsim::runtime::Runtime;
-use ottla::env::clock::Clock;
-use ottla::env::disk::{Disk, File, Open};
-use ottla::env::net::{Conn, Listener, Net};
-use ottla::env::{Env, Task};
+use ottla_base::env::clock::Clock;
+use ottla_base::env::disk::{Disk, File, Open};
+use ottla_base::env::net::{Conn, Listener, Net};
+use ottla_base::env::{Env, Task};
+use ottla_sim_world::env::SimEnv;
+use ottla_sim_world::net::address_of;
+use ottla_sim_world::world::{Hardware, Program, Running};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 
 use super::*;
-use crate::env::SimEnv;
-use crate::net::address_of;
-use crate::world::{Hardware, Program, Running};
 
 const PORT: u16 = 9092;
 const FILE: &str = "/number";

@@ -5,23 +5,25 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ottla::admin::Admin;
-use ottla::admin::cluster::{self, Partition};
-use ottla::client::aborted::AbortedTransactions;
-use ottla::client::consumer::READ_COMMITTED;
-use ottla::client::fetch::{EARLIEST, FetchOptions, FetchTarget, LATEST, fetched_partitions};
-use ottla::client::fetch_session::request_without_session;
-use ottla::client::{CallError, Client, ClientOptions, Topic};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::env::erased::DynEnv;
-use ottla::protocol::records::record::Headers;
-use ottla::types::{NodeId, Offset, TopicIdPartition};
+use ottla_admin::Admin;
+use ottla_admin::cluster::{self, Partition};
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::{NodeId, Offset, TopicIdPartition};
+use ottla_client::client::aborted::AbortedTransactions;
+use ottla_client::client::consumer::READ_COMMITTED;
+use ottla_client::client::fetch::{
+    EARLIEST, FetchOptions, FetchTarget, LATEST, fetched_partitions,
+};
+use ottla_client::client::fetch_session::request_without_session;
+use ottla_client::client::{CallError, Client, ClientOptions, Topic};
+use ottla_protocol::records::record::Headers;
+use ottla_sim_invariants::Violation;
+use ottla_sim_world::world::client_program;
 
 use super::{SecondCluster, inconsistent};
 use crate::broker;
-use crate::invariants::Violation;
-use crate::world::client_program;
 
 const RETRY: Duration = Duration::from_millis(500);
 const DECOMPRESSED_BYTES_MAX: usize = 16 << 20;

@@ -16,21 +16,21 @@
 
 use std::time::Duration;
 
-use ottla::metadata::image::MetadataImage;
-use ottla::remote::point::RestorePoint;
-use ottla::server::restore::topic_copy::TopicCopy;
-use ottla::types::{Offset, TopicId};
+use ottla_base::types::{Offset, TopicId};
+use ottla_metadata::image::MetadataImage;
+use ottla_server::server::restore::topic_copy::TopicCopy;
+use ottla_sim_check::objects::Key;
+use ottla_sim_invariants::Violation;
+use ottla_sim_plan::Plan;
+use ottla_sim_plan::store::RestoreForm;
+use ottla_sim_workload::transact::originals;
+use ottla_sim_world::prng::{Prng, Subsystem};
+use ottla_sim_world::store::Objects;
+use ottla_sim_world::world::{Kill, id_of};
+use ottla_storage::remote::point::RestorePoint;
 
 use super::committed::Contents;
 use super::{SecondCluster, Variation, end_cluster, inconsistent, lost_points};
-use crate::check::objects::Key;
-use crate::invariants::Violation;
-use crate::plan::Plan;
-use crate::plan::store::RestoreForm;
-use crate::prng::{Prng, Subsystem};
-use crate::store::Objects;
-use crate::workload::transact::originals;
-use crate::world::{Kill, id_of};
 
 const NEW_NAME: &str = "restored-copy";
 const COPY_TIMEOUT: Duration = Duration::from_secs(30);

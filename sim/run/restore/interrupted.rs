@@ -4,15 +4,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_sim_invariants::Violation;
+use ottla_sim_plan::{DATA_DIR, SECOND_DIR};
+use ottla_sim_world::disk::files_below;
+use ottla_sim_world::disk::power_loss::SurvivingWrites;
+use ottla_sim_world::disk::volume::Volume;
+use ottla_sim_world::env::SimEnv;
+use ottla_sim_world::world::{Kill, Running};
+
 use super::{SecondCluster, inconsistent, wait_until};
 use crate::broker;
-use crate::disk::files_below;
-use crate::disk::power_loss::SurvivingWrites;
-use crate::disk::volume::Volume;
-use crate::env::SimEnv;
-use crate::invariants::Violation;
-use crate::plan::{DATA_DIR, SECOND_DIR};
-use crate::world::{Kill, Running};
 
 const UNFINISHED: &str = "restore.unfinished";
 const POLL: Duration = Duration::from_millis(1);

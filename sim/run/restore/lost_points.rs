@@ -4,18 +4,18 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ottla::remote::format::point_key;
-use ottla::remote::point::PointId;
-use ottla::server::restore::choice::{Points, Reporter, Selector, Wanted};
+use ottla_server::server::restore::choice::{Points, Reporter, Selector, Wanted};
+use ottla_sim_check::objects::format::Catalog;
+use ottla_sim_check::objects::{Key, StoreReader};
+use ottla_sim_invariants::Violation;
+use ottla_sim_plan::Plan;
+use ottla_sim_plan::store::STORE_URL;
+use ottla_sim_world::prng::Prng;
+use ottla_storage::remote::format::point_key;
+use ottla_storage::remote::point::PointId;
 
 use super::{SecondCluster, inconsistent};
 use crate::broker::source;
-use crate::check::objects::format::Catalog;
-use crate::check::objects::{Key, StoreReader};
-use crate::invariants::Violation;
-use crate::plan::Plan;
-use crate::plan::store::STORE_URL;
-use crate::prng::Prng;
 
 /// Returns whether there was a point to lose.
 pub(super) async fn check(cluster: &SecondCluster, prng: &mut Prng) -> Result<bool, Violation> {

@@ -11,19 +11,19 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ottla::types::Offset;
+use ottla_base::types::Offset;
+use ottla_sim_check::objects::format::Mark;
+use ottla_sim_check::objects::{Key, StoreReader};
+use ottla_sim_check::state::StateChecker;
+use ottla_sim_check::stored_records::StoredRecords;
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_plan::Plan;
+use ottla_sim_plan::store::{Mistake, OldDisksPlan, STORE_URL};
+use ottla_sim_world::store::{StoreFault, StoreFaultKind};
+use ottla_sim_world::world::{World, id_of};
 
 use self::cluster::CopiedCluster;
 use self::snapshot::Snapshot;
-use crate::check::objects::format::Mark;
-use crate::check::objects::{Key, StoreReader};
-use crate::check::state::StateChecker;
-use crate::check::stored_records::StoredRecords;
-use crate::invariants::{Invariant, Violation};
-use crate::plan::Plan;
-use crate::plan::store::{Mistake, OldDisksPlan, STORE_URL};
-use crate::store::{StoreFault, StoreFaultKind};
-use crate::world::{World, id_of};
 
 mod cluster;
 mod operator;

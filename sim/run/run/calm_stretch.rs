@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use ottla_sim_check::state::StateChecker;
+use ottla_sim_workload::Workload;
+use ottla_sim_world::world::World;
+
 use super::{Failure, SETTLE_MAX, check_unexpected_stop, violation_failure};
 use crate::calm::{CalmStretch, LOOK_INTERVAL};
-use crate::check::state::StateChecker;
 use crate::operator::Operator;
-use crate::workload::Workload;
-use crate::world::World;
 
 /// Does nothing if the stretch is over. False: the nodes that were healed are not enough any more.
 pub(super) async fn run(

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_sim_check::objects::Key;
+use ottla_sim_plan::Plan;
+use ottla_sim_plan::store::{ObjectDamage, PlannedDamage};
+use ottla_sim_world::prng::{Prng, Subsystem};
+use ottla_sim_world::store::Objects;
+use ottla_sim_world::world::World;
 
 use super::hooks::Observers;
-use crate::check::objects::Key;
-use crate::plan::Plan;
-use crate::plan::store::{ObjectDamage, PlannedDamage};
-use crate::prng::{Prng, Subsystem};
-use crate::store::Objects;
-use crate::world::World;
 
 struct DamagedObject {
     url: String,

@@ -4,11 +4,12 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use ottla_sim_invariants::{Invariant, Kind, Violation, cases};
+use ottla_sim_plan::Plan;
+use ottla_sim_world::disk::bulk::Overtaken;
+use ottla_sim_world::world::ClientPanic;
+
 use super::Failure;
-use crate::disk::bulk::Overtaken;
-use crate::invariants::{Invariant, Kind, Violation, cases};
-use crate::plan::Plan;
-use crate::world::ClientPanic;
 
 pub(super) const VACUOUS: &str = "a vacuous run";
 

@@ -6,8 +6,8 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use crate::check::history::{self, Conditions};
-use crate::history::History;
+use ottla_sim_check::history::{self, Conditions};
+use ottla_sim_world::history::History;
 
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Each check reads the whole history, so a long run waits for this share of its age.

@@ -3,26 +3,26 @@
 
 use std::sync::Arc;
 
-use ottla::env::probe::Event;
+use ottla_base::env::probe::Event;
+use ottla_sim_check::addresses::AddressChecker;
+use ottla_sim_check::budget::Budget;
+use ottla_sim_check::damage::DamageChecker;
+use ottla_sim_check::failed_syncs::FailedSyncChecker;
+use ottla_sim_check::last_copy::LastCopyChecker;
+use ottla_sim_check::latency::LatencyChecker;
+use ottla_sim_check::small_files;
+use ottla_sim_check::state::StateChecker;
+use ottla_sim_check::strays::StrayChecker;
+use ottla_sim_plan::Plan;
+use ottla_sim_workload::Workload;
+use ottla_sim_world::world::{Observer, World};
 
 use super::history_watch::HistoryWatch;
-use crate::budget::Budget;
-use crate::check::addresses::AddressChecker;
-use crate::check::damage::DamageChecker;
-use crate::check::failed_syncs::FailedSyncChecker;
-use crate::check::last_copy::LastCopyChecker;
-use crate::check::latency::LatencyChecker;
-use crate::check::small_files;
-use crate::check::state::StateChecker;
-use crate::check::strays::StrayChecker;
 use crate::error_lines::{self, Judge};
 use crate::expiry;
 use crate::harness::{CauseRecorder, SimHarness};
 use crate::nemesis::Nemesis;
 use crate::operator::Operator;
-use crate::plan::Plan;
-use crate::workload::Workload;
-use crate::world::{Observer, World};
 
 #[derive(Clone)]
 pub(super) struct Observers {

@@ -4,18 +4,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ottla::client::{Client, ClientOptions};
-use ottla::env::erased::DynEnv;
-use ottla::metadata::image::MetadataImage;
-use ottla::protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
-use ottla::protocol::wire::Text;
-use ottla::types::NodeId;
-
-use crate::check::state::StateChecker;
-use crate::invariants::{Invariant, Violation};
-use crate::net::address_of;
-use crate::plan::BROKER_PORT;
-use crate::world::{World, node_of};
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::NodeId;
+use ottla_client::client::{Client, ClientOptions};
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
+use ottla_protocol::wire::Text;
+use ottla_sim_check::state::StateChecker;
+use ottla_sim_invariants::{Invariant, Violation};
+use ottla_sim_plan::BROKER_PORT;
+use ottla_sim_world::net::address_of;
+use ottla_sim_world::world::{World, node_of};
 
 /// The type of ElectLeaders.
 const UNCLEAN: i8 = 1;

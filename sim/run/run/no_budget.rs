@@ -4,15 +4,16 @@
 
 use std::time::Duration;
 
+use ottla_sim_check::damage;
+use ottla_sim_check::history::Summary;
+use ottla_sim_world::world::{World, client_program};
+
 use super::hooks::Observers;
 use super::{
     Failure, Kind, VACUOUS, check_unexpected_stop, client_hardware, failure, last_resort,
     violation_failure,
 };
-use crate::check::damage;
-use crate::check::history::Summary;
 use crate::nemesis::Nemesis;
-use crate::world::{World, client_program};
 
 /// In this time all brokers return, and act on what they find: they elect, truncate and repair.
 const AFTERMATH: Duration = Duration::from_secs(10);

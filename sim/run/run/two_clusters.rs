@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use ottla_sim_check::history::Summary;
+use ottla_sim_check::mirror::MirrorChecker;
+use ottla_sim_invariants::Kind;
+use ottla_sim_plan::Plan;
+use ottla_sim_world::world::World;
+
 use super::{Failure, RunState, VACUOUS, failure};
-use crate::check::history::Summary;
-use crate::check::mirror::MirrorChecker;
-use crate::invariants::Kind;
 use crate::mirror;
-use crate::plan::Plan;
-use crate::world::World;
 
 pub(super) async fn run(
     world: &World,

@@ -19,13 +19,13 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
+use ottla_base::types::cold::ColdSort;
 
 use crate::plan::Plan;
 use crate::plan::draw::gate;
 use crate::plan::draw::stories::STORY_MS;
 use crate::plan::features::Feature;
 use crate::run::Report;
-use ottla::types::cold::ColdSort;
 
 /// Between two lines of progress where nobody looks on.
 const LINE_EVERY: Duration = Duration::from_secs(10);

@@ -9,6 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use ottla_base::types::cold::ColdSort;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -18,7 +19,6 @@ use crate::invariants::{Invariant, Kind};
 use crate::mutants::kept;
 use crate::plan::Plan;
 use crate::plan::draw::stories::{STORIES, Story};
-use ottla::types::cold::ColdSort;
 
 pub const CASES_DIR: &str = "sim/corpus";
 

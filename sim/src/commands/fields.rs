@@ -7,8 +7,8 @@ use std::fs;
 use std::path::Path;
 
 use clap::Args;
-use ottla::api::table::APIS;
-use ottla::types::cold::ColdCollect;
+use ottla_base::types::cold::ColdCollect;
+use ottla_broker::api::table::APIS;
 
 use self::table::{Reasons, Said, markdown, measured, rows};
 use crate::commands::{in_parallel, process};

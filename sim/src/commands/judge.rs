@@ -1,15 +1,14 @@
 //! Judging a recorded history, of any broker.
 
-use std::fs;
-use std::io;
 use std::path::PathBuf;
+use std::{fs, io};
 
 use clap::Args;
+use ottla_base::types::cold::ColdCollect;
 
 use crate::check::history::{self as checkers, Conditions, Excuse};
 use crate::history;
 use crate::invariants::{Kind, Violation};
-use ottla::types::cold::ColdCollect;
 
 #[derive(Args, Clone)]
 pub struct Arguments {

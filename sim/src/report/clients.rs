@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use ottla_base::types::cold::ColdSort;
 use serde::Serialize;
 
 use super::{Source, thousands};
 use crate::history::{Entry, HistoryEvent};
-use ottla::types::cold::ColdSort;
 
 /// More operations than these make the page slow.
 const OPERATIONS_MAX: usize = 60_000;

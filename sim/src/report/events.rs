@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use ottla::env::probe::Event;
-use ottla::types::cold::ColdCollect;
+use ottla_base::env::probe::Event;
+use ottla_base::types::cold::ColdCollect;
 use serde::Serialize;
 
 use super::names::{Mentions, TopicNames, name_nodes};

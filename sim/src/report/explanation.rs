@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ottla::types::cold::{ColdCollect, ColdSort};
+use ottla_base::types::cold::{ColdCollect, ColdSort};
 use serde_json::Value;
 
 use super::events::{self, Kind};

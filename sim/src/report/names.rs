@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ottla::types::TopicId;
-use ottla::types::cold::ColdCollect;
+use ottla_base::types::TopicId;
+use ottla_base::types::cold::ColdCollect;
 
 use crate::history::{incarnation, topic_name};
 
@@ -82,10 +82,10 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 
 #[cfg(test)]
 mod tests {
-    use ottla::types::NodeId;
+    use ottla_base::types::NodeId;
+    use ottla_sim_world::world::id_of;
 
     use super::*;
-    use ottla_sim_world::world::id_of;
 
     #[test]
     fn a_node_is_named_as_in_the_plan() {

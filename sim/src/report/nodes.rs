@@ -1,6 +1,6 @@
 //! What became of each node: its processes, their pauses and recoveries, and the faults that hit it.
 
-use ottla::env::probe::Event;
+use ottla_base::env::probe::Event;
 use serde::Serialize;
 use serde_json::{Map, Value};
 

@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use ottla::env::probe::Event;
-use ottla::types::cold::ColdSort;
-use ottla::types::{Offset, TopicId, TopicIdPartition};
+use ottla_base::env::probe::Event;
+use ottla_base::types::cold::ColdSort;
+use ottla_base::types::{Offset, TopicId, TopicIdPartition};
 use serde::Serialize;
 
 use super::names::Mentions;

@@ -1,22 +1,22 @@
 //! The committer's transactions. Each has an epoch of its own, so a late request of an earlier one is fenced.
 
-use ottla::client::Topic;
-use ottla::env::Env;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::add_offsets_to_txn_request::AddOffsetsToTxnRequest;
-use ottla::protocol::messages::end_txn_request::EndTxnRequest;
-use ottla::protocol::messages::init_producer_id_request::InitProducerIdRequest;
-use ottla::protocol::messages::offset_fetch_request::{
+use ottla_base::env::Env;
+use ottla_client::client::Topic;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::add_offsets_to_txn_request::AddOffsetsToTxnRequest;
+use ottla_protocol::messages::end_txn_request::EndTxnRequest;
+use ottla_protocol::messages::init_producer_id_request::InitProducerIdRequest;
+use ottla_protocol::messages::offset_fetch_request::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics,
 };
-use ottla::protocol::messages::txn_offset_commit_request::{
+use ottla_protocol::messages::txn_offset_commit_request::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
-use ottla::protocol::wire::Text;
+use ottla_protocol::wire::Text;
 
 use super::GROUP;
-use crate::workload::Workload;
-use crate::workload::transact::producer::{Recipient, TransactionalProducer};
+use crate::Workload;
+use crate::transact::producer::{Recipient, TransactionalProducer};
 
 const ID: &str = "committer";
 const TIMEOUT_MS: i32 = 5000;

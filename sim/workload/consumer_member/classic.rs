@@ -3,19 +3,19 @@
 
 use std::collections::BTreeMap;
 
-use ottla::client::CallError;
-use ottla::client::group::Assignment;
-use ottla::client::group::assignor::{
+use ottla_base::env::Env;
+use ottla_base::types::cold::ColdCollect;
+use ottla_client::client::CallError;
+use ottla_client::client::group::Assignment;
+use ottla_client::client::group::assignor::{
     RANGE, Subscriber, assign_ranges, decode_assignment, decode_subscription, encode_assignment,
     encode_subscription,
 };
-use ottla::env::Env;
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::messages::join_group_request::JoinGroupRequestProtocol;
-use ottla::protocol::messages::join_group_response::{JoinGroupResponse, JoinGroupResponseMember};
-use ottla::protocol::messages::sync_group_request::SyncGroupRequestAssignment;
-use ottla::protocol::wire::Text;
-use ottla::types::cold::ColdCollect;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::messages::join_group_request::JoinGroupRequestProtocol;
+use ottla_protocol::messages::join_group_response::{JoinGroupResponse, JoinGroupResponseMember};
+use ottla_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
+use ottla_protocol::wire::Text;
 
 use super::Member;
 use crate::group_member::GroupMember;

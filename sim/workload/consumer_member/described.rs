@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use ottla::client::{CallError, check_error_code};
-use ottla::env::Env;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::consumer_group_describe_request::ConsumerGroupDescribeRequest;
-use ottla::protocol::messages::consumer_group_describe_response::DescribedGroup;
-use ottla::types::TopicIdPartition;
-use ottla::types::cold::ColdCollect;
+use ottla_base::env::Env;
+use ottla_base::types::TopicIdPartition;
+use ottla_base::types::cold::ColdCollect;
+use ottla_client::client::{CallError, check_error_code};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::consumer_group_describe_request::ConsumerGroupDescribeRequest;
+use ottla_protocol::messages::consumer_group_describe_response::DescribedGroup;
+use ottla_sim_invariants::Invariant;
 
 use super::{GROUP, Member, PREFIXES};
 use crate::group_member::GroupMember;
-use crate::invariants::Invariant;
 
 /// The type of a member in ConsumerGroupDescribe.
 const CLASSIC_MEMBER: i8 = 0;

@@ -1,26 +1,26 @@
 //! Which versions a broker supports, and changes of the cluster that must be refused or change nothing.
 
-use ottla::api::table::Api;
-use ottla::config::listener::ListenerRole;
-use ottla::controller::features::{FEATURES, KRAFT_VERSION};
-use ottla::env::Env;
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::add_raft_voter_request::{AddRaftVoterRequest, Listener};
-use ottla::protocol::messages::alter_configs_request::{self, AlterConfigsRequest};
-use ottla::protocol::messages::api_versions_request::ApiVersionsRequest;
-use ottla::protocol::messages::api_versions_response::ApiVersionsResponse;
-use ottla::protocol::messages::describe_cluster_request::DescribeClusterRequest;
-use ottla::protocol::messages::incremental_alter_configs_request::{
+use ottla_base::env::Env;
+use ottla_base::types::{DirectoryId, NodeId};
+use ottla_broker::api::table::Api;
+use ottla_config::config::listener::ListenerRole;
+use ottla_controller::controller::features::{FEATURES, KRAFT_VERSION};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::add_raft_voter_request::{AddRaftVoterRequest, Listener};
+use ottla_protocol::messages::alter_configs_request::{self, AlterConfigsRequest};
+use ottla_protocol::messages::api_versions_request::ApiVersionsRequest;
+use ottla_protocol::messages::api_versions_response::ApiVersionsResponse;
+use ottla_protocol::messages::describe_cluster_request::DescribeClusterRequest;
+use ottla_protocol::messages::incremental_alter_configs_request::{
     self, IncrementalAlterConfigsRequest,
 };
-use ottla::protocol::messages::metadata_response::MetadataResponse;
-use ottla::protocol::messages::remove_raft_voter_request::RemoveRaftVoterRequest;
-use ottla::protocol::messages::unregister_broker_request::UnregisterBrokerRequest;
-use ottla::protocol::messages::unregister_controller_request::UnregisterControllerRequest;
-use ottla::protocol::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
-use ottla::protocol::wire::Text;
-use ottla::types::{DirectoryId, NodeId};
+use ottla_protocol::messages::metadata_response::MetadataResponse;
+use ottla_protocol::messages::remove_raft_voter_request::RemoveRaftVoterRequest;
+use ottla_protocol::messages::unregister_broker_request::UnregisterBrokerRequest;
+use ottla_protocol::messages::unregister_controller_request::UnregisterControllerRequest;
+use ottla_protocol::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
+use ottla_protocol::wire::Text;
 
 use super::{BROKER, InspectError, Inspector, TOPIC, expect_equal, id_of};
 

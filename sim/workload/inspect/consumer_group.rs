@@ -3,21 +3,19 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ottla::client::CallError;
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::consumer_group_describe_request::ConsumerGroupDescribeRequest;
-use ottla::protocol::messages::consumer_group_describe_response::Assignment;
-use ottla::protocol::messages::consumer_group_heartbeat_request::{
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_client::client::CallError;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::consumer_group_describe_request::ConsumerGroupDescribeRequest;
+use ottla_protocol::messages::consumer_group_describe_response::Assignment;
+use ottla_protocol::messages::consumer_group_heartbeat_request::{
     ConsumerGroupHeartbeatRequest, TopicPartitions,
 };
-use ottla::protocol::messages::metadata_response::MetadataResponseTopic;
-use ottla::protocol::messages::offset_fetch_request::{
-    OffsetFetchRequest, OffsetFetchRequestGroup,
-};
-use ottla::protocol::wire::Text;
+use ottla_protocol::messages::metadata_response::MetadataResponseTopic;
+use ottla_protocol::messages::offset_fetch_request::{OffsetFetchRequest, OffsetFetchRequestGroup};
+use ottla_protocol::wire::Text;
 
 use super::group::{GROUP, GROUP_OPERATIONS, OwnGroup};
 use super::{InspectError, Inspector, NOT_ASKED, check_coordinator, expect_equal};

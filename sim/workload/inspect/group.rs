@@ -1,31 +1,30 @@
 //! A group of the inspector's own. Nobody else is in it, so every answer about it is known.
 
 use bytes::Bytes;
-
-use ottla::client::CallError;
-use ottla::env::Env;
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::delete_groups_request::DeleteGroupsRequest;
-use ottla::protocol::messages::describe_groups_request::DescribeGroupsRequest;
-use ottla::protocol::messages::describe_groups_response::DescribedGroup;
-use ottla::protocol::messages::heartbeat_request::HeartbeatRequest;
-use ottla::protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
-use ottla::protocol::messages::leave_group_request::{LeaveGroupRequest, MemberIdentity};
-use ottla::protocol::messages::list_groups_request::ListGroupsRequest;
-use ottla::protocol::messages::metadata_response::MetadataResponseTopic;
-use ottla::protocol::messages::offset_commit_request::{
+use ottla_base::env::Env;
+use ottla_base::types::{NodeId, TopicId};
+use ottla_client::client::CallError;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::delete_groups_request::DeleteGroupsRequest;
+use ottla_protocol::messages::describe_groups_request::DescribeGroupsRequest;
+use ottla_protocol::messages::describe_groups_response::DescribedGroup;
+use ottla_protocol::messages::heartbeat_request::HeartbeatRequest;
+use ottla_protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
+use ottla_protocol::messages::leave_group_request::{LeaveGroupRequest, MemberIdentity};
+use ottla_protocol::messages::list_groups_request::ListGroupsRequest;
+use ottla_protocol::messages::metadata_response::MetadataResponseTopic;
+use ottla_protocol::messages::offset_commit_request::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use ottla::protocol::messages::offset_delete_request::{
+use ottla_protocol::messages::offset_delete_request::{
     OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
 };
-use ottla::protocol::messages::offset_fetch_request::{
+use ottla_protocol::messages::offset_fetch_request::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics,
 };
-use ottla::protocol::messages::sync_group_request::{SyncGroupRequest, SyncGroupRequestAssignment};
-use ottla::protocol::wire::{Request, Text};
-use ottla::types::{NodeId, TopicId};
+use ottla_protocol::messages::sync_group_request::{SyncGroupRequest, SyncGroupRequestAssignment};
+use ottla_protocol::wire::{Request, Text};
 
 use super::{InspectError, Inspector, NOT_ASKED, check_coordinator, expect_equal};
 

@@ -4,35 +4,35 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ottla::client::CallError;
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::create_partitions_request::{
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::cold::{ColdFromIter, ColdSort};
+use ottla_base::types::{NodeId, TopicId};
+use ottla_client::client::CallError;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::create_partitions_request::{
     CreatePartitionsAssignment, CreatePartitionsRequest, CreatePartitionsTopic,
 };
-use ottla::protocol::messages::create_topics_request::{
+use ottla_protocol::messages::create_topics_request::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
-use ottla::protocol::messages::create_topics_response::CreatableTopicResult;
-use ottla::protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
-use ottla::protocol::messages::describe_configs_request::{
+use ottla_protocol::messages::create_topics_response::CreatableTopicResult;
+use ottla_protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
+use ottla_protocol::messages::describe_configs_request::{
     DescribeConfigsRequest, DescribeConfigsResource,
 };
-use ottla::protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
-use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
-use ottla::protocol::messages::metadata_response::{
+use ottla_protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
+use ottla_protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
+use ottla_protocol::messages::metadata_response::{
     MetadataResponsePartition, MetadataResponseTopic,
 };
-use ottla::protocol::messages::produce_request::{
+use ottla_protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
-use ottla::protocol::messages::produce_response::PartitionProduceResponse;
-use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
-use ottla::protocol::wire::{Records, Text};
-use ottla::types::cold::{ColdFromIter, ColdSort};
-use ottla::types::{NodeId, TopicId};
+use ottla_protocol::messages::produce_response::PartitionProduceResponse;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use ottla_protocol::wire::{Records, Text};
 
 use super::{BROKER, BROKER_PORT, InspectError, Inspector, TOPIC, address_of, expect_equal, id_of};
 

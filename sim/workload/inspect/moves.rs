@@ -1,18 +1,18 @@
 //! Elections and reassignments that have nothing to do, so every answer is known.
 
-use ottla::env::Env;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::alter_partition_reassignments_request::{
+use ottla_base::env::Env;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::alter_partition_reassignments_request::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
-use ottla::protocol::messages::alter_replica_log_dirs_request::{
+use ottla_protocol::messages::alter_replica_log_dirs_request::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
 };
-use ottla::protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
-use ottla::protocol::messages::list_partition_reassignments_request::{
+use ottla_protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
+use ottla_protocol::messages::list_partition_reassignments_request::{
     ListPartitionReassignmentsRequest, ListPartitionReassignmentsTopics,
 };
-use ottla::protocol::messages::metadata_response::MetadataResponseTopic;
+use ottla_protocol::messages::metadata_response::MetadataResponseTopic;
 
 use super::{InspectError, Inspector, expect_equal};
 

@@ -2,28 +2,28 @@
 
 use std::time::Duration;
 
-use ottla::client::CallError;
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::add_offsets_to_txn_request::AddOffsetsToTxnRequest;
-use ottla::protocol::messages::add_partitions_to_txn_request::{
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::NodeId;
+use ottla_client::client::CallError;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::add_offsets_to_txn_request::AddOffsetsToTxnRequest;
+use ottla_protocol::messages::add_partitions_to_txn_request::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
 };
-use ottla::protocol::messages::describe_producers_request::{
+use ottla_protocol::messages::describe_producers_request::{
     DescribeProducersRequest, TopicRequest,
 };
-use ottla::protocol::messages::describe_transactions_request::DescribeTransactionsRequest;
-use ottla::protocol::messages::end_txn_request::EndTxnRequest;
-use ottla::protocol::messages::init_producer_id_request::InitProducerIdRequest;
-use ottla::protocol::messages::list_transactions_request::ListTransactionsRequest;
-use ottla::protocol::messages::metadata_response::MetadataResponseTopic;
-use ottla::protocol::messages::txn_offset_commit_request::{
+use ottla_protocol::messages::describe_transactions_request::DescribeTransactionsRequest;
+use ottla_protocol::messages::end_txn_request::EndTxnRequest;
+use ottla_protocol::messages::init_producer_id_request::InitProducerIdRequest;
+use ottla_protocol::messages::list_transactions_request::ListTransactionsRequest;
+use ottla_protocol::messages::metadata_response::MetadataResponseTopic;
+use ottla_protocol::messages::txn_offset_commit_request::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
-use ottla::protocol::wire::{Request, Text};
-use ottla::types::NodeId;
+use ottla_protocol::wire::{Request, Text};
 
 use super::group::{Committed, NOT_COMMITTED, OwnGroup, is_topic};
 use super::{InspectError, Inspector, check_coordinator, expect_equal, is_internal};

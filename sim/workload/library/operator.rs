@@ -2,23 +2,23 @@
 
 use std::time::Duration;
 
-use ottla::client::producer::{Producer, ProducerOptions};
-use ottla::client::queue::letters::DeadLetters;
-use ottla::client::{CallError, Client, check_error_code};
-use ottla::config::store::TIERED;
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::env::erased::DynEnv;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::alter_client_quotas_request::{
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_client::client::producer::{Producer, ProducerOptions};
+use ottla_client::client::queue::letters::DeadLetters;
+use ottla_client::client::{CallError, Client, check_error_code};
+use ottla_config::config::store::TIERED;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::alter_client_quotas_request::{
     AlterClientQuotasRequest, EntityData, EntryData, OpData,
 };
-use ottla::protocol::records::build::NewRecord;
-use ottla::protocol::records::record::Header;
+use ottla_protocol::records::build::NewRecord;
+use ottla_protocol::records::record::Header;
+use ottla_sim_plan::library::{PARTITIONS, PlannedWrite, SHARE_GROUPS, TOPIC};
 
 use super::{Application, LETTERS_TOPIC, MEMBER, NAME};
-use crate::plan::library::{PARTITIONS, PlannedWrite, SHARE_GROUPS, TOPIC};
-use crate::workload::queue::requests::Group;
+use crate::queue::requests::Group;
 
 /// The topic has these options of the queue's topic, and deletes nothing.
 const OF_TIERS: [&str; 4] = [TIERED, "local.retention.bytes", "local.retention.ms", "segment.ms"];

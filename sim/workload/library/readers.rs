@@ -3,20 +3,20 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ottla::client::CallError;
-use ottla::client::consumer::{ConsumedRecord, Consumer};
-use ottla::client::group::member::GroupConsumer;
-use ottla::client::offsets::{PartitionOffsets, Position};
-use ottla::client::share::{Acknowledge, ShareConsumer};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::env::erased::DynEnv;
-use ottla::types::Offset;
-use ottla::types::cold::ColdCollect;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::Offset;
+use ottla_base::types::cold::ColdCollect;
+use ottla_client::client::CallError;
+use ottla_client::client::consumer::{ConsumedRecord, Consumer};
+use ottla_client::client::group::member::GroupConsumer;
+use ottla_client::client::offsets::{PartitionOffsets, Position};
+use ottla_client::client::share::{Acknowledge, ShareConsumer};
+use ottla_sim_invariants::Invariant::{HealthyWorkDone, LibraryReadsAll};
+use ottla_sim_plan::library::{PARTITIONS, ReaderKind, ReaderPlan, SHARE_GROUPS, TOPIC};
 
 use super::{Application, MEMBER, NAME};
-use crate::invariants::Invariant::{HealthyWorkDone, LibraryReadsAll};
-use crate::plan::library::{PARTITIONS, ReaderKind, ReaderPlan, SHARE_GROUPS, TOPIC};
 
 const WAIT: Duration = Duration::from_secs(1);
 /// Once the faults are over. A broker that is cut off may answer without an error, so readers are still replaced.

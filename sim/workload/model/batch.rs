@@ -4,12 +4,11 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
-use ottla::protocol::records::compression::Codec;
-use ottla::protocol::records::crc;
-
-use crate::prng::Prng;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+use ottla_protocol::records::compression::Codec;
+use ottla_protocol::records::crc;
+use ottla_sim_world::prng::Prng;
 
 const MAGIC_AT: usize = 16;
 const CRC: Range<usize> = 17..21;
@@ -163,11 +162,11 @@ fn add(bytes: &mut [u8], more: i32) {
 
 #[cfg(test)]
 mod tests {
-    use ottla::protocol::records::batch::{HEADER_BYTES, TimestampType};
-    use ottla::protocol::records::validate::{Rules, validate};
+    use ottla_protocol::records::batch::{HEADER_BYTES, TimestampType};
+    use ottla_protocol::records::validate::{Rules, validate};
+    use ottla_sim_world::prng::Subsystem;
 
     use super::*;
-    use crate::prng::Subsystem;
 
     const RULES: Rules = Rules {
         now_ms: 1000,

@@ -3,12 +3,12 @@
 use std::io;
 use std::time::Duration;
 
-use ottla::env::clock::Clock;
-use ottla::env::{Env, ReaderOf, WriterOf};
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::frame::{decode_response, encode_request, encode_response};
-use ottla::protocol::wire::writer::Writer;
-use ottla::protocol::wire::{Request, Text};
+use ottla_base::env::clock::Clock;
+use ottla_base::env::{Env, ReaderOf, WriterOf};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::frame::{decode_response, encode_request, encode_response};
+use ottla_protocol::wire::writer::Writer;
+use ottla_protocol::wire::{Request, Text};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::super::hostile::connect;
@@ -175,8 +175,8 @@ fn as_seen<R: Request>(answer: &R::Response, version: i16) -> R::Response {
 
 #[cfg(test)]
 mod tests {
-    use ottla::protocol::messages::list_offsets_request::ListOffsetsRequest;
-    use ottla::protocol::messages::list_offsets_response::{
+    use ottla_protocol::messages::list_offsets_request::ListOffsetsRequest;
+    use ottla_protocol::messages::list_offsets_response::{
         ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse,
     };
 

@@ -2,22 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use ottla::env::Env;
-use ottla::protocol::messages::alter_configs_request as replace;
-use ottla::protocol::messages::alter_configs_response as replaced;
-use ottla::protocol::messages::describe_configs_request::{
+use ottla_base::env::Env;
+use ottla_protocol::messages::describe_configs_request::{
     DescribeConfigsRequest, DescribeConfigsResource,
 };
-use ottla::protocol::messages::describe_configs_response::{
+use ottla_protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsResponse, DescribeConfigsResult,
 };
-use ottla::protocol::messages::incremental_alter_configs_request as alter;
-use ottla::protocol::messages::incremental_alter_configs_response as altered;
-use ottla::protocol::wire::Text;
+use ottla_protocol::messages::{
+    alter_configs_request as replace, alter_configs_response as replaced,
+    incremental_alter_configs_request as alter, incremental_alter_configs_response as altered,
+};
+use ottla_protocol::wire::Text;
+use ottla_sim_world::prng::Prng;
 
 use super::ModelClient;
 use super::call::{Failure, check_codes, compare};
-use crate::prng::Prng;
 
 /// Of a resource with a configuration, and of where a value comes from.
 const TOPIC: i8 = 2;

@@ -1,7 +1,7 @@
 //! What one partition must hold, as its only writer knows it. Pure.
 
-use ottla::protocol::records::batch::{Batch, BatchHeader, TimestampType};
-use ottla::protocol::records::build::NewRecord;
+use ottla_protocol::records::batch::{Batch, BatchHeader, TimestampType};
+use ottla_protocol::records::build::NewRecord;
 
 const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
 
@@ -224,8 +224,8 @@ impl Log {
 
 #[cfg(test)]
 mod tests {
-    use ottla::protocol::records::build::{BatchBuilder, BatchOptions};
-    use ottla::types::{LeaderEpoch, Offset};
+    use ottla_base::types::{LeaderEpoch, Offset};
+    use ottla_protocol::records::build::{BatchBuilder, BatchOptions};
 
     use super::*;
 

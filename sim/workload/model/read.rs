@@ -1,33 +1,33 @@
 //! Fetch without a session, ListOffsets, OffsetForLeaderEpoch.
 
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
-use ottla::protocol::messages::fetch_response::{
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::TopicId;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
+use ottla_protocol::messages::fetch_response::{
     EpochEndOffset, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint,
     PartitionData,
 };
-use ottla::protocol::messages::list_offsets_request::{
+use ottla_protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
-use ottla::protocol::messages::list_offsets_response::{
+use ottla_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse,
 };
-use ottla::protocol::messages::offset_for_leader_epoch_request::{
+use ottla_protocol::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
-use ottla::protocol::messages::offset_for_leader_epoch_response as epochs;
-use ottla::protocol::records::batch::{Batch, BatchError};
-use ottla::protocol::wire::{Records, Text};
-use ottla::types::TopicId;
+use ottla_protocol::messages::offset_for_leader_epoch_response as epochs;
+use ottla_protocol::records::batch::{Batch, BatchError};
+use ottla_protocol::wire::{Records, Text};
+use ottla_sim_world::net::address_of;
+use ottla_sim_world::prng::Prng;
 
 use super::call::{Failure, check_codes, compare};
 use super::log::{Found, Log};
 use super::{ModelClient, NODE, Topic};
-use crate::net::address_of;
-use crate::prng::Prng;
-use crate::workload::BROKER_PORT;
+use crate::BROKER_PORT;
 
 const FETCH_IDS_SINCE: i16 = 13;
 const EPOCHS_SINCE: i16 = 9;

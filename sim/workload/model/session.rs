@@ -1,16 +1,16 @@
 //! Fetch sessions (KIP-227): which partitions an answer speaks of, and in which order.
 
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::fetch_request::{FetchPartition, FetchRequest, ForgottenTopic};
-use ottla::protocol::messages::fetch_response::{FetchResponse, PartitionData};
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::fetch_request::{FetchPartition, FetchRequest, ForgottenTopic};
+use ottla_protocol::messages::fetch_response::{FetchResponse, PartitionData};
+use ottla_sim_world::first_values::FirstValues;
+use ottla_sim_world::prng::Prng;
 
 use super::call::{Failure, check_codes, compare};
 use super::read::{answer_topic, endpoints, expected, fetch_topic, records_match};
 use super::{ModelClient, Topic};
-use crate::first_values::FirstValues;
-use crate::prng::Prng;
 
 const BYTES_MAX: i32 = 1 << 20;
 

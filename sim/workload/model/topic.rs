@@ -2,49 +2,49 @@
 
 use std::collections::BTreeMap;
 
-use ottla::env::Env;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::create_partitions_request::{
+use ottla_base::env::Env;
+use ottla_base::types::TopicId;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::create_partitions_request::{
     CreatePartitionsRequest, CreatePartitionsTopic,
 };
-use ottla::protocol::messages::create_partitions_response::{
+use ottla_protocol::messages::create_partitions_response::{
     CreatePartitionsResponse, CreatePartitionsTopicResult,
 };
-use ottla::protocol::messages::create_topics_request::{
+use ottla_protocol::messages::create_topics_request::{
     CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
-use ottla::protocol::messages::create_topics_response::{
+use ottla_protocol::messages::create_topics_response::{
     CreatableTopicResult, CreateTopicsResponse,
 };
-use ottla::protocol::messages::delete_records_request::{
+use ottla_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
-use ottla::protocol::messages::delete_records_response::{
+use ottla_protocol::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsResponse, DeleteRecordsTopicResult,
 };
-use ottla::protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
-use ottla::protocol::messages::delete_topics_response::{
+use ottla_protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
+use ottla_protocol::messages::delete_topics_response::{
     DeletableTopicResult, DeleteTopicsResponse,
 };
-use ottla::protocol::messages::list_offsets_request::{
+use ottla_protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
-use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
-use ottla::protocol::messages::metadata_response::{
+use ottla_protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
+use ottla_protocol::messages::metadata_response::{
     MetadataResponse, MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
-use ottla::protocol::wire::Text;
-use ottla::types::TopicId;
+use ottla_protocol::wire::Text;
+use ottla_sim_world::net::address_of;
+use ottla_sim_world::prng::Prng;
 
 use super::call::{Failure, check_codes, compare};
 use super::configs::{CONFIGS, SOURCE_TOPIC};
 use super::log::Log;
 use super::write::Sequences;
 use super::{ModelClient, NODE, Topic};
-use crate::net::address_of;
-use crate::prng::Prng;
-use crate::workload::BROKER_PORT;
-use crate::workload::inspect::{CLUSTER_OPERATIONS, NOT_ASKED, TOPIC_OPERATIONS};
+use crate::BROKER_PORT;
+use crate::inspect::{CLUSTER_OPERATIONS, NOT_ASKED, TOPIC_OPERATIONS};
 
 const PARTITIONS_MAX: usize = 5;
 const TIMEOUT_MS: i32 = 30_000;

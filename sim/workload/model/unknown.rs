@@ -1,35 +1,35 @@
 //! Requests about topics that are not there, or are there already: each has an error of its own.
 
-use ottla::env::Env;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
-use ottla::protocol::messages::create_topics_response::{
+use ottla_base::env::Env;
+use ottla_base::types::TopicId;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
+use ottla_protocol::messages::create_topics_response::{
     CreatableTopicResult, CreateTopicsResponse,
 };
-use ottla::protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
-use ottla::protocol::messages::delete_topics_response::{
+use ottla_protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
+use ottla_protocol::messages::delete_topics_response::{
     DeletableTopicResult, DeleteTopicsResponse,
 };
-use ottla::protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
-use ottla::protocol::messages::fetch_response::{
+use ottla_protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
+use ottla_protocol::messages::fetch_response::{
     FetchResponse, FetchableTopicResponse, PartitionData,
 };
-use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
-use ottla::protocol::messages::metadata_response::{MetadataResponse, MetadataResponseTopic};
-use ottla::protocol::messages::produce_request::{
+use ottla_protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
+use ottla_protocol::messages::metadata_response::{MetadataResponse, MetadataResponseTopic};
+use ottla_protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
-use ottla::protocol::messages::produce_response::{
+use ottla_protocol::messages::produce_response::{
     PartitionProduceResponse, ProduceResponse, TopicProduceResponse,
 };
-use ottla::protocol::records::compression::Codec;
-use ottla::protocol::wire::{Records, Text};
-use ottla::types::TopicId;
+use ottla_protocol::records::compression::Codec;
+use ottla_protocol::wire::{Records, Text};
+use ottla_sim_world::prng::Prng;
 
 use super::ModelClient;
 use super::batch::encode;
 use super::call::{Failure, check_codes, compare};
-use crate::prng::Prng;
 
 const IDS_SINCE: i16 = 13;
 const TIMEOUT_MS: i32 = 30_000;

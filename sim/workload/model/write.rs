@@ -3,33 +3,33 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::init_producer_id_request::InitProducerIdRequest;
-use ottla::protocol::messages::init_producer_id_response::InitProducerIdResponse;
-use ottla::protocol::messages::list_offsets_request::{
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::{ProducerId, TopicId};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::init_producer_id_request::InitProducerIdRequest;
+use ottla_protocol::messages::init_producer_id_response::InitProducerIdResponse;
+use ottla_protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
-use ottla::protocol::messages::produce_request::{
+use ottla_protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
-use ottla::protocol::messages::produce_response::{
+use ottla_protocol::messages::produce_response::{
     PartitionProduceResponse, ProduceResponse, TopicProduceResponse,
 };
-use ottla::protocol::records::batch::BatchHeader;
-use ottla::protocol::records::build::{NewRecord, Producer};
-use ottla::protocol::records::compression::Codec;
-use ottla::protocol::wire::{Records, Text};
-use ottla::types::{ProducerId, TopicId};
+use ottla_protocol::records::batch::BatchHeader;
+use ottla_protocol::records::build::{NewRecord, Producer};
+use ottla_protocol::records::compression::Codec;
+use ottla_protocol::wire::{Records, Text};
+use ottla_sim_plan::clients::RecordShape;
+use ottla_sim_world::history::HistoryEvent;
+use ottla_sim_world::prng::Prng;
 
 use super::batch::{ODDITIES, Oddity, Refusal, encode, refusal};
 use super::call::{Caller, Failure, check_codes, compare};
 use super::log::Stored;
 use super::{ModelClient, RETRY, Workload};
-use crate::history::HistoryEvent;
-use crate::plan::clients::RecordShape;
-use crate::prng::Prng;
 
 const IDS_SINCE: i16 = 13;
 const ZSTD_SINCE: i16 = 7;

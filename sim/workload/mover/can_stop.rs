@@ -6,18 +6,18 @@
 use std::ops::Bound;
 use std::time::Duration;
 
-use ottla::admin::health::stop::Stop;
-use ottla::admin::survey::Survey;
-use ottla::admin::{Admin, Error};
-use ottla::config::replicas::MIN_ISR;
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::metadata::image::MetadataImage;
-use ottla::types::NodeId;
+use ottla_admin::health::stop::Stop;
+use ottla_admin::survey::Survey;
+use ottla_admin::{Admin, Error};
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::NodeId;
+use ottla_config::config::replicas::MIN_ISR;
+use ottla_metadata::image::MetadataImage;
+use ottla_sim_invariants::Invariant::DescriptionsMatchCluster;
+use ottla_sim_world::world::id_of;
 
 use super::Mover;
-use crate::invariants::Invariant::DescriptionsMatchCluster;
-use crate::world::id_of;
 
 /// After a longer time the metadata has nearly always changed, and the verdict cannot be judged.
 const COMMAND_TIME_MAX: Duration = Duration::from_millis(700);

@@ -8,25 +8,25 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::time::Duration;
 
-use ottla::admin::cluster::Partition;
-use ottla::admin::options::{self, Changes, Resource};
-use ottla::admin::reassignment::file::Assignment;
-use ottla::admin::reassignment::layout::{Balanced, Layout};
-use ottla::admin::reassignment::running::Running;
-use ottla::admin::reassignment::throttle::Rates;
-use ottla::admin::reassignment::{self, Move, Report, removal};
-use ottla::admin::{Admin, Error};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::metadata::image::MetadataImage;
-use ottla::types::NodeId;
-use ottla::types::cold::ColdCollect;
+use ottla_admin::cluster::Partition;
+use ottla_admin::options::{self, Changes, Resource};
+use ottla_admin::reassignment::file::Assignment;
+use ottla_admin::reassignment::layout::{Balanced, Layout};
+use ottla_admin::reassignment::running::Running;
+use ottla_admin::reassignment::throttle::Rates;
+use ottla_admin::reassignment::{self, Move, Report, removal};
+use ottla_admin::{Admin, Error};
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::NodeId;
+use ottla_base::types::cold::ColdCollect;
+use ottla_metadata::image::MetadataImage;
+use ottla_sim_invariants::Invariant::DescriptionsMatchCluster;
+use ottla_sim_plan::commands::Command;
+use ottla_sim_world::world::id_of;
 
 use super::Mover;
-use crate::invariants::Invariant::DescriptionsMatchCluster;
-use crate::plan::commands::Command;
-use crate::workload::RETRY;
-use crate::world::id_of;
+use crate::RETRY;
 
 const CORDON: &str = "cordoned.log.dirs";
 

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use ottla::admin::cluster::PartitionId;
-use ottla::admin::coordinators::Coordinators;
-use ottla::admin::groups::description::{self, Group};
-use ottla::admin::groups::{self, Kind, progress, reset};
-use ottla::admin::{Error, check, only};
-use ottla::client::offsets::Position;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
-use ottla::protocol::wire::Text;
-use ottla::types::Offset;
+use ottla_admin::cluster::PartitionId;
+use ottla_admin::coordinators::Coordinators;
+use ottla_admin::groups::description::{self, Group};
+use ottla_admin::groups::{self, Kind, progress, reset};
+use ottla_admin::{Error, check, only};
+use ottla_base::types::Offset;
+use ottla_client::client::offsets::Position;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
+use ottla_protocol::wire::Text;
 
 use super::{Case, Proof, TIMEOUT_MS, TOPIC};
 

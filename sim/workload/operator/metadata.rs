@@ -1,13 +1,13 @@
 //! The commands whose work the committed metadata shows.
 
-use ottla::admin::options::{self, Changes, Resource};
-use ottla::admin::users::{self, Password};
-use ottla::admin::{Error, acls, quotas};
-use ottla::metadata::image::MetadataImage;
-use ottla::metadata::quotas::QuotaEntity;
-use ottla::security::acl::{Acl, Operation, PatternType, Permission, ResourceType};
-use ottla::security::sasl::scram::{Hash, ITERATIONS};
-use ottla::security::secret::Secret;
+use ottla_admin::options::{self, Changes, Resource};
+use ottla_admin::users::{self, Password};
+use ottla_admin::{Error, acls, quotas};
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::quotas::QuotaEntity;
+use ottla_security::acl::{Acl, Operation, PatternType, Permission, ResourceType};
+use ottla_security::sasl::scram::{Hash, ITERATIONS};
+use ottla_security::secret::Secret;
 
 use super::{Case, Proof, TOPIC, create_topic};
 

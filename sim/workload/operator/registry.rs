@@ -2,12 +2,12 @@
 
 use std::future::ready;
 
-use ottla::admin::Error;
-use ottla::admin::schemas::{self, Deletion, Entry, Registry, migration};
-use ottla::config::schemas::{OWNER, TOPIC};
-use ottla::env::erased::Boxed;
-use ottla::schema::content::Content;
-use ottla::schema::rest::{self, Call, Reply};
+use ottla_admin::Error;
+use ottla_admin::schemas::{self, Deletion, Entry, Registry, migration};
+use ottla_base::env::erased::Boxed;
+use ottla_config::config::schemas::{OWNER, TOPIC};
+use ottla_schema::schema::content::Content;
+use ottla_schema::schema::rest::{self, Call, Reply};
 use serde_json::json;
 
 use super::{Case, Proof, ensure_topic};

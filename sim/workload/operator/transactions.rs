@@ -2,28 +2,28 @@
 
 use std::sync::Arc;
 
-use ottla::admin::cluster::{self, Partition};
-use ottla::admin::coordinators::Coordinators;
-use ottla::admin::transactions::{self, hanging};
-use ottla::admin::{Admin, Error, check, only};
-use ottla::client::queue::letters::DeadLetters;
-use ottla::client::shared::SharedClient;
-use ottla::client::{CallError, Client, ClientOptions};
-use ottla::env::erased::DynEnv;
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::init_producer_id_request::InitProducerIdRequest;
-use ottla::protocol::messages::produce_request::{
+use ottla_admin::cluster::{self, Partition};
+use ottla_admin::coordinators::Coordinators;
+use ottla_admin::transactions::{self, hanging};
+use ottla_admin::{Admin, Error, check, only};
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::ProducerId;
+use ottla_client::client::queue::letters::DeadLetters;
+use ottla_client::client::shared::SharedClient;
+use ottla_client::client::{CallError, Client, ClientOptions};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::init_producer_id_request::InitProducerIdRequest;
+use ottla_protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
-use ottla::protocol::queue::header;
-use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
-use ottla::protocol::records::record::Header;
-use ottla::protocol::wire::Text;
-use ottla::types::ProducerId;
+use ottla_protocol::queue::header;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+use ottla_protocol::records::record::Header;
+use ottla_protocol::wire::Text;
 
 use super::{Case, Proof, SET_UP_LIMITS, TIMEOUT_MS, TOPIC, create_topic};
-use crate::workload::Workload;
+use crate::Workload;
 
 /// With later versions a Produce adds its partition to the transaction (KIP-890).
 const PRODUCE_WITHOUT_ADDING: i16 = 11;

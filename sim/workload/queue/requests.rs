@@ -1,14 +1,14 @@
 //! What an operator asks about a share group with one topic.
 
-use ottla::client::{CallError, Client};
-use ottla::env::Env;
-use ottla::metadata::image::ConfigResource;
-use ottla::protocol::messages::{
+use ottla_base::env::Env;
+use ottla_base::types::cold::ColdSort;
+use ottla_client::client::{CallError, Client};
+use ottla_metadata::image::ConfigResource;
+use ottla_protocol::messages::{
     alter_share_group_offsets_request as alter, delete_share_group_offsets_request as delete,
     describe_share_group_offsets_request as describe, incremental_alter_configs_request as configs,
 };
-use ottla::protocol::wire::{Request, Text};
-use ottla::types::cold::ColdSort;
+use ottla_protocol::wire::{Request, Text};
 
 use super::check_codes;
 

@@ -4,29 +4,31 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ottla::client::{CallError, Client, ClientOptions, Topic, check_error_code};
-use ottla::delivery::acknowledgement::Acknowledgement;
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::share_fetch_response::PartitionData;
-use ottla::protocol::messages::share_group_heartbeat_request::ShareGroupHeartbeatRequest;
-use ottla::protocol::messages::{share_acknowledge_request as ack, share_fetch_request as fetch};
-use ottla::protocol::records::batch::Batch;
-use ottla::protocol::wire::{Records, Text};
-use ottla::types::cold::ColdCollect;
-use ottla::types::{Instant, NodeId};
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{Instant, NodeId};
+use ottla_client::client::{CallError, Client, ClientOptions, Topic, check_error_code};
+use ottla_coordinator::delivery::acknowledgement::Acknowledgement;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::share_fetch_response::PartitionData;
+use ottla_protocol::messages::share_group_heartbeat_request::ShareGroupHeartbeatRequest;
+use ottla_protocol::messages::{share_acknowledge_request as ack, share_fetch_request as fetch};
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::wire::{Records, Text};
+use ottla_sim_invariants::Invariant::{
+    AcknowledgementsAtomic, MembersSurvive, OnlyReadableIsAcquired,
+};
+use ottla_sim_invariants::queues::{ACCEPT, GAP, RENEW};
+use ottla_sim_plan::queue::{
+    GROUP, HEARTBEAT_MS, Oddity, PlannedPoll, QueuePlan, TOPIC, WorkerPlan,
+};
 
 use super::requests::Group;
 use super::{DECOMPRESSED_BYTES_MAX, check_codes};
-use crate::invariants::Invariant::{
-    AcknowledgementsAtomic, MembersSurvive, OnlyReadableIsAcquired,
-};
-use crate::invariants::queues::{ACCEPT, GAP, RENEW};
-use crate::plan::queue::{GROUP, HEARTBEAT_MS, Oddity, PlannedPoll, QueuePlan, TOPIC, WorkerPlan};
-use crate::workload::calm::News;
-use crate::workload::{RETRY, Workload};
+use crate::calm::News;
+use crate::{RETRY, Workload};
 
 /// By partition.
 type Answers = BTreeMap<i32, Vec<Acknowledgement>>;

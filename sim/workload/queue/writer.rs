@@ -1,22 +1,22 @@
 //! Writes the records of a queue, each batch once. The log says afterwards which of them exist.
 
 use bytes::Bytes;
-use ottla::client::{CallError, Client, Topic, check_error_code};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::messages::end_txn_request::EndTxnRequest;
-use ottla::protocol::messages::find_coordinator_request::FindCoordinatorRequest;
-use ottla::protocol::messages::init_producer_id_request::InitProducerIdRequest;
-use ottla::protocol::messages::produce_request::{
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::{NodeId, ProducerId};
+use ottla_client::client::{CallError, Client, Topic, check_error_code};
+use ottla_protocol::messages::end_txn_request::EndTxnRequest;
+use ottla_protocol::messages::find_coordinator_request::FindCoordinatorRequest;
+use ottla_protocol::messages::init_producer_id_request::InitProducerIdRequest;
+use ottla_protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
-use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
-use ottla::protocol::records::record::Header;
-use ottla::protocol::wire::{Records, Text};
-use ottla::types::{NodeId, ProducerId};
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+use ottla_protocol::records::record::Header;
+use ottla_protocol::wire::{Records, Text};
+use ottla_sim_plan::queue::TOPIC;
 
 use super::check_codes;
-use crate::plan::queue::TOPIC;
 
 const TRANSACTIONAL_ID: &str = "queue-writer";
 

@@ -3,26 +3,26 @@
 
 use std::time::Duration;
 
-use ottla::client::group::Committer;
-use ottla::client::group::assignor::{RANGE, encode_subscription};
-use ottla::client::{CallError, Topic, check_error_code};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
-use ottla::protocol::messages::heartbeat_request::HeartbeatRequest;
-use ottla::protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
-use ottla::protocol::messages::leave_group_request::{LeaveGroupRequest, MemberIdentity};
-use ottla::protocol::messages::share_group_heartbeat_request::ShareGroupHeartbeatRequest;
-use ottla::protocol::messages::streams_group_heartbeat_request::{
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_client::client::group::Committer;
+use ottla_client::client::group::assignor::{RANGE, encode_subscription};
+use ottla_client::client::{CallError, Topic, check_error_code};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
+use ottla_protocol::messages::heartbeat_request::HeartbeatRequest;
+use ottla_protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
+use ottla_protocol::messages::leave_group_request::{LeaveGroupRequest, MemberIdentity};
+use ottla_protocol::messages::share_group_heartbeat_request::ShareGroupHeartbeatRequest;
+use ottla_protocol::messages::streams_group_heartbeat_request::{
     StreamsGroupHeartbeatRequest, Subtopology, Topology,
 };
-use ottla::protocol::messages::sync_group_request::SyncGroupRequest;
-use ottla::protocol::wire::Text;
+use ottla_protocol::messages::sync_group_request::SyncGroupRequest;
+use ottla_protocol::wire::Text;
+use ottla_sim_invariants::Invariant;
+use ottla_sim_invariants::causes::Standing;
 
 use super::Reuser;
-use crate::invariants::Invariant;
-use crate::invariants::causes::Standing;
 
 const JOIN: i32 = 0;
 const LEAVE: i32 = -1;

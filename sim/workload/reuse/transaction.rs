@@ -2,25 +2,25 @@
 //! again while it is open, and its producer may be left from the life of an earlier topic.
 
 use bytes::Bytes;
-use ottla::client::fetch::FetchOptions;
-use ottla::client::{CallError, Topic, check_error_code};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::messages::end_txn_request::EndTxnRequest;
-use ottla::protocol::messages::find_coordinator_request::FindCoordinatorRequest;
-use ottla::protocol::messages::init_producer_id_request::InitProducerIdRequest;
-use ottla::protocol::messages::produce_request::{
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::{NodeId, Offset, ProducerId, ProducerIdAndEpoch};
+use ottla_client::client::fetch::FetchOptions;
+use ottla_client::client::{CallError, Topic, check_error_code};
+use ottla_protocol::messages::end_txn_request::EndTxnRequest;
+use ottla_protocol::messages::find_coordinator_request::FindCoordinatorRequest;
+use ottla_protocol::messages::init_producer_id_request::InitProducerIdRequest;
+use ottla_protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
-use ottla::protocol::messages::txn_offset_commit_request::{
+use ottla_protocol::messages::txn_offset_commit_request::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
-use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
-use ottla::protocol::wire::{Records, Request, Text};
-use ottla::types::{NodeId, Offset, ProducerId, ProducerIdAndEpoch};
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+use ottla_protocol::wire::{Records, Request, Text};
+use ottla_sim_invariants::Invariant;
 
 use super::{NAMES, Reuser};
-use crate::invariants::Invariant;
 
 const TIMEOUT_MS: i32 = 1000;
 const TRANSACTION_KEY: i8 = 1;

@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
-use ottla::config::schemas::TOPIC;
-use ottla::coordinator::schemas::Registry;
-use ottla::env::Env;
-use ottla::protocol::messages::incremental_alter_configs_request::{
+use ottla_base::env::Env;
+use ottla_base::types::Offset;
+use ottla_config::config::schemas::TOPIC;
+use ottla_coordinator::schemas::Registry;
+use ottla_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
-use ottla::protocol::records::batch::Batch;
-use ottla::schema::rest::Call;
-use ottla::types::Offset;
+use ottla_protocol::records::batch::Batch;
+use ottla_schema::schema::rest::Call;
+use ottla_sim_invariants::Invariant;
+use ottla_sim_invariants::cases::Rule;
 use serde_json::Value;
 
 use super::Actor;
-use crate::invariants::Invariant;
-use crate::invariants::cases::Rule;
 
 const ALL_VERSIONS: &str = "/schemas?deleted=true";
 const EAGER_COMPACTION: [(&str, &str); 2] =

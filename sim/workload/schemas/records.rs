@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use ottla::client::{CallError, check_error_code};
-use ottla::env::Env;
-use ottla::protocol::error::ErrorCode;
+use ottla_base::env::Env;
+use ottla_client::client::{CallError, check_error_code};
+use ottla_protocol::error::ErrorCode;
+use ottla_sim_invariants::Invariant;
+use ottla_sim_invariants::cases::Rule;
+use ottla_sim_invariants::subjects::{Request, Shape};
 
 use super::{Actor, Registration};
-use crate::invariants::Invariant;
-use crate::invariants::cases::Rule;
-use crate::invariants::subjects::{Request, Shape};
-use crate::workload::CALL_MS_MAX;
-use crate::workload::tenant::produce_request;
+use crate::CALL_MS_MAX;
+use crate::tenant::produce_request;
 
 const TOPIC: &str = "validated";
 const SUBJECT: &str = "validated-value";

@@ -3,34 +3,34 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ottla::client::{CallError, Client, ClientOptions, check_error_code};
-use ottla::coordinator::group::streams::task::{Role, Task, TaskSet, by_role, task_set};
-use ottla::env::Env;
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::offset_commit_request::{
+use ottla_base::env::Env;
+use ottla_base::types::NodeId;
+use ottla_client::client::{CallError, Client, ClientOptions, check_error_code};
+use ottla_coordinator::group::streams::task::{Role, Task, TaskSet, by_role, task_set};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::offset_commit_request::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use ottla::protocol::messages::streams_group_describe_response as described;
-use ottla::protocol::messages::streams_group_heartbeat_request::{
+use ottla_protocol::messages::streams_group_describe_response as described;
+use ottla_protocol::messages::streams_group_heartbeat_request::{
     Endpoint, KeyValue, StreamsGroupHeartbeatRequest as Heartbeat, TaskIds, TaskOffset, TopicInfo,
 };
-use ottla::protocol::messages::streams_group_heartbeat_response::{
+use ottla_protocol::messages::streams_group_heartbeat_response::{
     EndpointToPartitions, StreamsGroupHeartbeatResponse,
 };
-use ottla::protocol::messages::streams_group_topology_description_update_request::StreamsGroupTopologyDescriptionUpdateRequest;
-use ottla::protocol::wire::{Request, Text};
-use ottla::types::NodeId;
+use ottla_protocol::messages::streams_group_topology_description_update_request::StreamsGroupTopologyDescriptionUpdateRequest;
+use ottla_protocol::wire::{Request, Text};
+use ottla_sim_invariants::Invariant;
+use ottla_sim_invariants::cases::Rule;
+use ottla_sim_invariants::causes::Standing;
+use ottla_sim_invariants::fatal_errors::Instance;
+use ottla_sim_invariants::streams::Exchange;
+use ottla_sim_plan::streams::{HEARTBEAT_MS, StreamsMemberPlan, StreamsTurn};
 
 use super::model::{Model, copartition_group};
-use crate::invariants::Invariant;
-use crate::invariants::cases::Rule;
-use crate::invariants::causes::Standing;
-use crate::invariants::fatal_errors::Instance;
-use crate::invariants::streams::Exchange;
-use crate::plan::streams::{HEARTBEAT_MS, StreamsMemberPlan, StreamsTurn};
-use crate::workload::Workload;
-use crate::workload::calm::News;
+use crate::Workload;
+use crate::calm::News;
 
 /// Longer than any run: a member is fenced for its silence alone.
 const REBALANCE_MS: i32 = 3_600_000;

@@ -2,18 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use ottla::coordinator::group::streams::task::Task;
-use ottla::protocol::messages::streams_group_heartbeat_request::{
+use ottla_coordinator::group::streams::task::Task;
+use ottla_protocol::messages::streams_group_heartbeat_request::{
     CopartitionGroup, KeyValue, Subtopology, TopicInfo, Topology,
 };
-use ottla::protocol::messages::streams_group_topology_description_update_request::{
+use ottla_protocol::messages::streams_group_topology_description_update_request::{
     TopologyDescription, TopologyDescriptionGlobalStore, TopologyDescriptionNode,
     TopologyDescriptionSubtopology,
 };
-use ottla::protocol::wire::Text;
-
-use crate::plan::Plan;
-use crate::plan::streams::StreamsPlan;
+use ottla_protocol::wire::Text;
+use ottla_sim_plan::Plan;
+use ottla_sim_plan::streams::StreamsPlan;
 
 #[derive(Default)]
 pub struct Model {

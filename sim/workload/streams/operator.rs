@@ -3,28 +3,28 @@
 
 use std::time::Duration;
 
-use ottla::client::{CallError, Client, check_error_code};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::streams_group_describe_request::StreamsGroupDescribeRequest;
-use ottla::protocol::messages::streams_group_describe_response::{
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_client::client::{CallError, Client, check_error_code};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::streams_group_describe_request::StreamsGroupDescribeRequest;
+use ottla_protocol::messages::streams_group_describe_response::{
     DescribedGroup, KeyValue, Member, Subtopology, TaskIds, TopicInfo, Topology,
 };
-use ottla::protocol::messages::streams_group_heartbeat_request as request;
-use ottla::protocol::messages::streams_group_heartbeat_response::{
+use ottla_protocol::messages::streams_group_heartbeat_request as request;
+use ottla_protocol::messages::streams_group_heartbeat_response::{
     Endpoint, EndpointToPartitions, TopicPartition,
 };
+use ottla_sim_invariants::Invariant;
+use ottla_sim_invariants::streams::check_description;
+use ottla_sim_plan::streams::StreamsPlan;
+use ottla_sim_world::history::HistoryEvent;
 
 use super::model::Model;
 use super::replay;
-use crate::history::HistoryEvent;
-use crate::invariants::Invariant;
-use crate::invariants::streams::check_description;
-use crate::plan::streams::StreamsPlan;
-use crate::workload::Workload;
-use crate::workload::inspect::NOT_ASKED;
-use crate::workload::inspect::group::GROUP_OPERATIONS;
+use crate::Workload;
+use crate::inspect::NOT_ASKED;
+use crate::inspect::group::GROUP_OPERATIONS;
 
 const PAUSE: Duration = Duration::from_millis(700);
 const UNKNOWN_TOPIC: ErrorCode = ErrorCode::UnknownTopicOrPartition;

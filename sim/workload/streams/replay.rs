@@ -2,19 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use ottla::client::fetch::{EARLIEST, FetchOptions};
-use ottla::client::{CallError, Client};
-use ottla::coordinator::group::kind::GroupKind;
-use ottla::coordinator::group::{Groups, TOPIC};
-use ottla::coordinator::runtime::{Record, StateMachine, partition_of};
-use ottla::env::Env;
-use ottla::metadata::image::MetadataImage;
-use ottla::protocol::messages::streams_group_describe_response::{DescribedGroup, Member};
-use ottla::types::Offset;
-use ottla::types::cold::ColdCollect;
+use ottla_base::env::Env;
+use ottla_base::types::Offset;
+use ottla_base::types::cold::ColdCollect;
+use ottla_client::client::fetch::{EARLIEST, FetchOptions};
+use ottla_client::client::{CallError, Client};
+use ottla_coordinator::group::kind::GroupKind;
+use ottla_coordinator::group::{Groups, TOPIC};
+use ottla_coordinator::runtime::{Record, StateMachine, partition_of};
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::messages::streams_group_describe_response::{DescribedGroup, Member};
+use ottla_sim_invariants::Invariant;
 
-use crate::invariants::Invariant;
-use crate::workload::Workload;
+use crate::Workload;
 
 const FETCH: FetchOptions = FetchOptions { wait_ms_max: 0, bytes_min: 1, bytes_max: 64 << 10 };
 const COMPACTIONS: usize = 8;

@@ -4,21 +4,23 @@
 //! get a record of a transaction that nobody commits, and must reach the end.
 
 use bytes::Bytes;
-use ottla::client::aborted::AbortedTransactions;
-use ottla::client::consumer::READ_COMMITTED;
-use ottla::client::fetch::{EARLIEST, FetchOptions, FetchTarget, LATEST, fetched_partitions};
-use ottla::client::fetch_session::request_without_session;
-use ottla::client::{CallError, Client};
-use ottla::env::Env;
-use ottla::protocol::records::build::NewRecord;
-use ottla::protocol::records::record::Header;
-use ottla::types::Offset;
+use ottla_base::env::Env;
+use ottla_base::types::Offset;
+use ottla_client::client::aborted::AbortedTransactions;
+use ottla_client::client::consumer::READ_COMMITTED;
+use ottla_client::client::fetch::{
+    EARLIEST, FetchOptions, FetchTarget, LATEST, fetched_partitions,
+};
+use ottla_client::client::fetch_session::request_without_session;
+use ottla_client::client::{CallError, Client};
+use ottla_protocol::records::build::NewRecord;
+use ottla_protocol::records::record::Header;
+use ottla_sim_invariants::Invariant;
+use ottla_sim_plan::Plan;
+use ottla_sim_plan::clients::BalanceUpdate;
 
 use super::of_run;
-use crate::invariants::Invariant;
-use crate::plan::Plan;
-use crate::plan::clients::BalanceUpdate;
-use crate::workload::Workload;
+use crate::Workload;
 
 /// Small, so that reads begin in the middle of transactions.
 const FETCH: FetchOptions = FetchOptions { wait_ms_max: 0, bytes_min: 0, bytes_max: 2000 };

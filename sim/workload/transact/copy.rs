@@ -4,25 +4,25 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use ottla::client::CallError;
-use ottla::client::fetch::LATEST;
-use ottla::client::group::Committer;
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::offset_fetch_request::{
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::cold::ColdCollect;
+use ottla_client::client::CallError;
+use ottla_client::client::fetch::LATEST;
+use ottla_client::client::group::Committer;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::offset_fetch_request::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics,
 };
-use ottla::protocol::wire::{Request, Text};
-use ottla::types::cold::ColdCollect;
+use ottla_protocol::wire::{Request, Text};
+use ottla_sim_plan::clients::TransactionPlan;
 
 use super::membership::Membership;
 use super::producer::{Recipient, TransactionalProducer, Written};
 use super::read::{TopicReader, Visibility};
 use super::{PARTITIONS, Transactor, copies, group, originals};
-use crate::plan::clients::TransactionPlan;
-use crate::workload::calm::News;
-use crate::workload::{RETRY, Role, Workload};
+use crate::calm::News;
+use crate::{RETRY, Role, Workload};
 
 /// Offsets that are committed with a transaction.
 pub struct Offsets {

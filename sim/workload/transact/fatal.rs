@@ -3,11 +3,10 @@
 
 use std::time::Duration;
 
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::error::ErrorCode;
-
-use crate::plan::Plan;
-use crate::plan::fault::Fault;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_sim_plan::Plan;
+use ottla_sim_plan::fault::Fault;
 
 /// What a producer that gets an error knows of its past.
 #[derive(Clone, Copy, Debug, Default)]

@@ -3,24 +3,24 @@
 
 use std::collections::BTreeSet;
 
-use ottla::client::group::Committer;
-use ottla::client::group::assignor::{
+use ottla_base::env::Env;
+use ottla_base::types::cold::ColdCollect;
+use ottla_client::client::group::Committer;
+use ottla_client::client::group::assignor::{
     RANGE, decode_assignment, encode_assignment, encode_subscription,
 };
-use ottla::env::Env;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::consumer_group_heartbeat_request::{
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::consumer_group_heartbeat_request::{
     ConsumerGroupHeartbeatRequest, TopicPartitions,
 };
-use ottla::protocol::messages::heartbeat_request::HeartbeatRequest;
-use ottla::protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
-use ottla::protocol::messages::sync_group_request::{SyncGroupRequest, SyncGroupRequestAssignment};
-use ottla::protocol::wire::Text;
-use ottla::types::cold::ColdCollect;
+use ottla_protocol::messages::heartbeat_request::HeartbeatRequest;
+use ottla_protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
+use ottla_protocol::messages::sync_group_request::{SyncGroupRequest, SyncGroupRequestAssignment};
+use ottla_protocol::wire::Text;
+use ottla_sim_plan::clients::GroupProtocol;
 
 use super::PARTITIONS;
 use super::producer::{Recipient, TransactionalProducer};
-use crate::plan::clients::GroupProtocol;
 
 /// A rebalance is shorter than many pauses of a loop, so that it is often removed without knowing.
 const REBALANCES_PER_SESSION: i32 = 6;

@@ -8,37 +8,37 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ottla::api::table::APIS;
-use ottla::client::group::Committer;
-use ottla::client::{CallError, Client, ClientOptions};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::add_offsets_to_txn_request::AddOffsetsToTxnRequest;
-use ottla::protocol::messages::add_partitions_to_txn_request::{
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{LeaderEpoch, NodeId, ProducerId};
+use ottla_broker::api::table::APIS;
+use ottla_client::client::group::Committer;
+use ottla_client::client::{CallError, Client, ClientOptions};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::add_offsets_to_txn_request::AddOffsetsToTxnRequest;
+use ottla_protocol::messages::add_partitions_to_txn_request::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnTopic,
 };
-use ottla::protocol::messages::end_txn_request::EndTxnRequest;
-use ottla::protocol::messages::find_coordinator_request::FindCoordinatorRequest;
-use ottla::protocol::messages::init_producer_id_request::InitProducerIdRequest;
-use ottla::protocol::messages::produce_request::{
+use ottla_protocol::messages::end_txn_request::EndTxnRequest;
+use ottla_protocol::messages::find_coordinator_request::FindCoordinatorRequest;
+use ottla_protocol::messages::init_producer_id_request::InitProducerIdRequest;
+use ottla_protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
-use ottla::protocol::messages::txn_offset_commit_request::{
+use ottla_protocol::messages::txn_offset_commit_request::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
-use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
-use ottla::protocol::wire::{Records, Request, Text};
-use ottla::types::cold::ColdCollect;
-use ottla::types::{LeaderEpoch, NodeId, ProducerId};
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+use ottla_protocol::wire::{Records, Request, Text};
+use ottla_sim_invariants::Invariant;
+use ottla_sim_plan::clients::TransactorPlan;
+use ottla_sim_world::history::HistoryEvent;
 
 use super::super::{RETRY, Workload};
 use super::fatal::{self, Circumstances};
 use super::transactional_id;
-use crate::history::HistoryEvent;
-use crate::invariants::Invariant;
-use crate::plan::clients::TransactorPlan;
 
 /// Since this transaction version brokers add partitions to transactions, and each transaction has an
 /// epoch of its own.
@@ -454,7 +454,7 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
         self.restart();
     }
 
-    pub async fn topic_id(&mut self, topic: &str) -> ottla::types::TopicId {
+    pub async fn topic_id(&mut self, topic: &str) -> ottla_base::types::TopicId {
         loop {
             match self.client.topic(topic).await {
                 Ok(found) => return found.id,
@@ -578,7 +578,7 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
         };
         let found = self.client.call(None, &request).await?;
         let found = found.coordinators.first().ok_or(CallError::IncompleteResponse)?;
-        ottla::client::check_error_code(found.error_code)?;
+        ottla_client::client::check_error_code(found.error_code)?;
         let node = NodeId(found.node_id);
         if key_type == 1 {
             self.coordinator = Some(node);

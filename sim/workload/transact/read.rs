@@ -4,24 +4,24 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ottla::client::aborted::AbortedTransactions;
-use ottla::client::consumer::READ_COMMITTED;
-use ottla::client::fetch::{FetchOptions, FetchTarget, LATEST, fetched_partitions};
-use ottla::client::fetch_session::request_without_session;
-use ottla::client::{CallError, Client, Topic};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::protocol::records::batch::Batch;
-use ottla::types::cold::ColdCollect;
-use ottla::types::{Offset, TopicIdPartition};
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{Offset, TopicIdPartition};
+use ottla_client::client::aborted::AbortedTransactions;
+use ottla_client::client::consumer::READ_COMMITTED;
+use ottla_client::client::fetch::{FetchOptions, FetchTarget, LATEST, fetched_partitions};
+use ottla_client::client::fetch_session::request_without_session;
+use ottla_client::client::{CallError, Client, Topic};
+use ottla_protocol::records::batch::Batch;
+use ottla_sim_invariants::Invariant;
+use ottla_sim_world::history::HistoryEvent;
 
 use super::balances::BalanceReader;
 use super::producer::TransactionalProducer;
 use super::{PARTITIONS, copies, copy, group, originals};
-use crate::history::HistoryEvent;
-use crate::invariants::Invariant;
-use crate::workload::calm::ReadingGoal;
-use crate::workload::{RETRY, Workload};
+use crate::calm::ReadingGoal;
+use crate::{RETRY, Workload};
 
 /// No client waits: the readers ask one partition after the other.
 const FETCH: FetchOptions = FetchOptions { wait_ms_max: 0, bytes_min: 0, bytes_max: 16 << 10 };
@@ -108,7 +108,7 @@ impl<'a> TopicReader<'a> {
             request.isolation_level = READ_COMMITTED;
         }
         let answer = client.call(*leader, &request).await?;
-        ottla::client::check_error_code(answer.error_code)?;
+        ottla_client::client::check_error_code(answer.error_code)?;
         let fetched = fetched_partitions(answer, &wanted).pop();
         let fetched = fetched.ok_or(CallError::IncompleteResponse)?.fetched;
         let fetched = fetched.map_err(|code| CallError::ErrorResponse { code })?;

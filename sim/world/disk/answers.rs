@@ -7,8 +7,8 @@ use std::cell::RefCell;
 use std::io::{self, ErrorKind, IoSlice};
 
 use bytes::BytesMut;
-use ottla::env::tokio::sys::Source;
-use ottla::env::tokio::transfer::{ReadCall, WriteCall};
+use ottla_os::sys::Source;
+use ottla_os::transfer::{ReadCall, WriteCall};
 
 use super::State;
 use super::tree::InodeId;

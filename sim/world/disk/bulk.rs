@@ -13,8 +13,8 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ottla::env::tokio::bulk::{BudgetClock, BulkBudget, Piece};
-use ottla::types::Instant;
+use ottla_base::types::Instant;
+use ottla_os::bulk::{BudgetClock, BulkBudget, Piece};
 
 use super::SimDisk;
 use super::device::StalledCalls;

@@ -15,7 +15,7 @@ const SECTOR_BYTES: u64 = 512;
 const CHANGES_NUMBER: f64 = 0.7;
 
 /// Plans name the kinds of the broker's own table.
-pub type FileKind = ottla::directory::file_kinds::FileKind;
+pub type FileKind = ottla_storage::directory::file_kinds::FileKind;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use ottla::directory::name::METADATA_LOG;
+use ottla_storage::directory::name::METADATA_LOG;
 use serde::{Deserialize, Serialize};
 
 use crate::disk::{DiskLatency, NodeDisk, SimDisk, State};

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use ottla::env::disk::File;
-use ottla::env::tokio::transfer;
+use ottla_base::env::disk::File;
+use ottla_os::transfer;
 
 use super::answers::{Reads, Writes};
 use super::device::StalledCalls;

@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use ottla::env::disk::Disk;
+use ottla_base::env::disk::Disk;
 
 use super::SimDisk;
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use madsim::runtime::{Handle, Runtime};
-use ottla::env::disk::{Disk, File, Open};
+use ottla_base::env::disk::{Disk, File, Open};
 use ottla_testkit::disk_conformance;
 
 use super::device::Device;

@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use bytes::{Bytes, BytesMut};
-use ottla::env::disk::{Entry, Open};
+use ottla_base::env::disk::{Entry, Open};
 
 use super::image::Image;
 use super::power_loss::{Loss, SurvivingWrites};

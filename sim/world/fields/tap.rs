@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use ottla::protocol::records::crc;
+use ottla_protocol::records::crc;
 
 use super::Fields;
 use super::schema::Type;
@@ -208,12 +208,12 @@ pub fn next_frame(bytes: &mut Vec<u8>) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use ottla::protocol::api::ApiKey;
-    use ottla::protocol::frame::{decode_response, encode_request, encode_response};
-    use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
-    use ottla::protocol::messages::metadata_response::MetadataResponse;
-    use ottla::protocol::wire::Text;
-    use ottla::protocol::wire::writer::Writer;
+    use ottla_protocol::api::ApiKey;
+    use ottla_protocol::frame::{decode_response, encode_request, encode_response};
+    use ottla_protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
+    use ottla_protocol::messages::metadata_response::MetadataResponse;
+    use ottla_protocol::wire::Text;
+    use ottla_protocol::wire::writer::Writer;
 
     use super::super::Watch;
     use super::*;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use madsim::runtime::{Handle, Runtime};
-use ottla::env::net::{Conn, Listener, Net};
+use ottla_base::env::net::{Conn, Listener, Net};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::link::LinkFault;

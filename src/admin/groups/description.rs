@@ -4,20 +4,21 @@
 
 use std::collections::BTreeMap;
 
-use super::{COORDINATORS, Kind};
-use crate::client::group::assignor::decode_assignment;
-use crate::client::group::tasks::Inputs;
-use crate::cluster::{self, PartitionId};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::consumer_group_describe_request::ConsumerGroupDescribeRequest;
-use crate::protocol::messages::describe_groups_request::DescribeGroupsRequest;
-use crate::protocol::messages::share_group_describe_request::ShareGroupDescribeRequest;
-use crate::protocol::messages::streams_group_describe_request::StreamsGroupDescribeRequest;
-use crate::protocol::messages::{
+use ottla_client::client::group::assignor::decode_assignment;
+use ottla_client::client::group::tasks::Inputs;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::consumer_group_describe_request::ConsumerGroupDescribeRequest;
+use ottla_protocol::messages::describe_groups_request::DescribeGroupsRequest;
+use ottla_protocol::messages::share_group_describe_request::ShareGroupDescribeRequest;
+use ottla_protocol::messages::streams_group_describe_request::StreamsGroupDescribeRequest;
+use ottla_protocol::messages::{
     consumer_group_describe_response as consumer, describe_groups_response as classic,
     share_group_describe_response as share, streams_group_describe_response as streams,
 };
-use crate::protocol::wire::Text;
+use ottla_protocol::wire::Text;
+
+use super::{COORDINATORS, Kind};
+use crate::cluster::{self, PartitionId};
 use crate::{Admin, Error, check};
 
 /// What a partition of a streams member takes, if it is the only one of its topic.

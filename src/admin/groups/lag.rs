@@ -2,19 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_base::env::erased::Boxed;
+use ottla_base::types::cold::ColdSort;
+use ottla_client::client::fetch::{EARLIEST, LATEST};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::metadata_response::MetadataResponseTopic;
+use ottla_protocol::wire::Text;
+
 use super::description::{self, Group, Member};
 use super::progress::{self, ByTopic, Progress};
 use super::{Kind, Listed};
-use crate::client::fetch::{EARLIEST, LATEST};
 use crate::cluster::{self, PartitionId};
-use crate::env::erased::Boxed;
 use crate::logs::Logs;
 use crate::mirror::groups::has_notes;
 use crate::offsets::Offsets;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::metadata_response::MetadataResponseTopic;
-use crate::protocol::wire::Text;
-use crate::types::cold::ColdSort;
 use crate::words::{examples, plural};
 use crate::{Admin, Error, join_all, offsets};
 

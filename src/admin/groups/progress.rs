@@ -2,22 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::description::Group;
-use super::{COORDINATORS, Kind};
-use crate::client::group::share_offsets::{alter_request, describe_request, read_offsets};
-use crate::cluster::{PartitionId, by_topic};
-use crate::offsets::Offsets;
-use crate::protocol::messages::offset_commit_request::{
+use ottla_client::client::group::share_offsets::{alter_request, describe_request, read_offsets};
+use ottla_protocol::messages::offset_commit_request::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use crate::protocol::messages::offset_delete_request::{
+use ottla_protocol::messages::offset_delete_request::{
     OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
 };
-use crate::protocol::messages::offset_fetch_request::{
-    OffsetFetchRequest, OffsetFetchRequestGroup,
-};
-use crate::protocol::messages::offset_fetch_response::OffsetFetchResponseGroup;
-use crate::protocol::wire::Text;
+use ottla_protocol::messages::offset_fetch_request::{OffsetFetchRequest, OffsetFetchRequestGroup};
+use ottla_protocol::messages::offset_fetch_response::OffsetFetchResponseGroup;
+use ottla_protocol::wire::Text;
+
+use super::description::Group;
+use super::{COORDINATORS, Kind};
+use crate::cluster::{PartitionId, by_topic};
+use crate::offsets::Offsets;
 use crate::{Admin, Error, check, only};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -3,16 +3,16 @@
 
 use std::collections::BTreeSet;
 
+use ottla_base::types::cold::ColdCollect;
+use ottla_client::client::fetch::LATEST;
+use ottla_client::client::offsets::Position;
+use ottla_protocol::error::ErrorCode;
 use serde::Serialize;
 
 use super::description::{Group, describe};
 use super::{Kind, progress};
-use crate::client::fetch::LATEST;
-use crate::client::offsets::Position;
 use crate::cluster::{self, Partition, PartitionId};
 use crate::offsets::{self, Offsets};
-use crate::protocol::error::ErrorCode;
-use crate::types::cold::ColdCollect;
 use crate::words::{examples, plural};
 use crate::{Admin, Error};
 

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeSet;
 
+use ottla_base::types::DirectoryId;
+
 use super::trouble::{Kind, Trouble};
 use crate::cluster::Partition;
 use crate::survey::Survey;
-use crate::types::DirectoryId;
 
 /// What a cluster can do without a new node.
 #[derive(Clone, Copy, Debug, Default)]

@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_protocol::messages::describe_configs_request::DescribeConfigsRequest;
+use ottla_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
+use ottla_protocol::wire::Text;
 use serde::{Deserialize, Serialize};
 
 use super::trouble::{Kind, Report, Trouble};
 use crate::options::Resource;
-use crate::protocol::messages::describe_configs_request::DescribeConfigsRequest;
-use crate::protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
-use crate::protocol::wire::Text;
 use crate::survey::Survey;
 use crate::words::{examples, plural};
 use crate::{Admin, Error, Responses};

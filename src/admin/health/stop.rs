@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ottla_config::config::replicas::MIN_ISR;
+use ottla_protocol::messages::describe_cluster_request::DescribeClusterRequest;
+
 use super::trouble::{Kind, Replication, Report, Trouble};
 use super::{Health, reports};
 use crate::cluster::{self, Partition};
-use crate::config::replicas::MIN_ISR;
-use crate::protocol::messages::describe_cluster_request::DescribeClusterRequest;
 use crate::survey::Survey;
 use crate::words::joined;
 use crate::{Admin, Error, Responses, disks, options};

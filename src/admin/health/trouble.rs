@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_protocol::messages::describe_configs_request::DescribeConfigsRequest;
 use serde::{Deserialize, Serialize};
 
 use crate::options::Resource;
-use crate::protocol::messages::describe_configs_request::DescribeConfigsRequest;
 use crate::words::{examples, plural};
 
 /// The option whose value is a `Report` in JSON. Kafka and release 0.2 know no such option, and answer with none.

@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
+use ottla_base::types::Offset;
+use ottla_protocol::mirror::{OFFSETS_MAX, is_filler, mirrored_id};
+use ottla_protocol::records::batch::{Batch, BatchError};
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions};
+use ottla_protocol::records::record::{Record, RecordError};
 
 use super::trouble::Stop;
-use crate::protocol::mirror::{OFFSETS_MAX, is_filler, mirrored_id};
-use crate::protocol::records::batch::{Batch, BatchError};
-use crate::protocol::records::build::{BatchBuilder, BatchOptions};
-use crate::protocol::records::record::{Record, RecordError};
-use crate::types::Offset;
 
 /// A filler has at most so many offsets.
 const FILLER_OFFSETS_MAX: i64 = 1 << 30;

@@ -8,20 +8,21 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ottla_client::client::fetch::LATEST;
+use ottla_client::client::offsets::Isolation;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
+use ottla_protocol::wire::Text;
+
 use super::groups::{self, COMMITS_GROUP, Commit, Commits, GroupReader};
 use super::layout::{Place, Topics};
 use super::requests::{self, all_of};
 use super::rounds::not_yet;
 use super::trouble::{Failed, Step};
 use super::{Patterns, retry};
-use crate::client::fetch::LATEST;
-use crate::client::offsets::Isolation;
 use crate::cluster::PartitionId;
 use crate::coordinators::Coordinators;
 use crate::groups::Kind;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
-use crate::protocol::wire::Text;
 use crate::words::examples;
 use crate::{Admin, check};
 

@@ -9,6 +9,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_base::env::erased::Boxed;
+use ottla_base::types::{Instant, Offset, ProducerId, ProducerIdAndEpoch, TopicIdPartition};
+use ottla_client::client::fetch::LATEST;
+use ottla_client::client::offsets::Isolation;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_producers_response::ProducerState;
+use ottla_protocol::messages::fetch_response::PartitionData;
+use ottla_protocol::mirror::id_at_source;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, Producer};
+use ottla_protocol::records::control::ControlType;
 
 use super::batches::{self, Chunk, Position, Response};
 use super::held::{self, Admission};
@@ -20,17 +31,6 @@ use super::requests::{
 };
 use super::run::{Event, Mirror};
 use super::trouble::{Failed, Step, Stop, Trouble};
-use crate::client::fetch::LATEST;
-use crate::client::offsets::Isolation;
-use crate::env::erased::Boxed;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::describe_producers_response::ProducerState;
-use crate::protocol::messages::fetch_response::PartitionData;
-use crate::protocol::mirror::id_at_source;
-use crate::protocol::records::batch::Batch;
-use crate::protocol::records::build::{BatchBuilder, BatchOptions, Producer};
-use crate::protocol::records::control::ControlType;
-use crate::types::{Instant, Offset, ProducerId, ProducerIdAndEpoch, TopicIdPartition};
 use crate::{Admin, join_all};
 
 /// A fetch names all partitions of its leader. So it waits for more than a few records, and a

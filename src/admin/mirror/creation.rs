@@ -1,13 +1,14 @@
 //! Creates the copies of new topics and partitions, with the options of their source.
 
-use super::layout::{Layout, Options};
-use super::trouble::{Failed, Step};
-use crate::config::mirror::{MirrorSource, SOURCE};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::create_partitions_request::{
+use ottla_config::config::mirror::{MirrorSource, SOURCE};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::create_partitions_request::{
     CreatePartitionsRequest, CreatePartitionsTopic,
 };
-use crate::protocol::wire::Text;
+use ottla_protocol::wire::Text;
+
+use super::layout::{Layout, Options};
+use super::trouble::{Failed, Step};
 use crate::topics::{Creation, NewTopic};
 use crate::{Admin, Error, check, only};
 

@@ -7,16 +7,16 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
+use ottla_protocol::error::ErrorCode;
+use ottla_security::acl::{Acl, ResourceType};
+
 use self::schemas::SchemaUse;
-use super::commit_notes;
 use super::following::{self, Differences, SourceOptions};
 use super::groups::{Commits, Note, own_commits};
 use super::layout::{Layout, Topics};
 use super::rounds::TROUBLE_PATIENCE;
 use super::trouble::{Failed, Step};
-use super::{Clusters, Patterns, retry};
-use crate::protocol::error::ErrorCode;
-use crate::security::acl::{Acl, ResourceType};
+use super::{Clusters, Patterns, commit_notes, retry};
 use crate::words::{examples, plural};
 use crate::{Admin, acls};
 

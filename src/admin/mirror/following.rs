@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use ottla_config::config::mirror::SOURCE;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_configs_request::DescribeConfigsRequest;
+use ottla_protocol::messages::describe_configs_response::DescribeConfigsResult;
+
 use super::layout::Layout;
 use super::translation::{Described, Translated};
 use super::trouble::{Failed, Step};
-use crate::config::mirror::SOURCE;
 use crate::options::{self, Changes, Resource, Source, TopicOption};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::describe_configs_request::DescribeConfigsRequest;
-use crate::protocol::messages::describe_configs_response::DescribeConfigsResult;
 use crate::words::examples;
 use crate::{Admin, check};
 

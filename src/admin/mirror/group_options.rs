@@ -6,6 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ottla_base::types::Instant;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_configs_request::DescribeConfigsRequest;
+
 use super::groups::{Group, GroupReader};
 use super::layout::Layout;
 use super::rounds::Round;
@@ -13,9 +17,6 @@ use super::trouble::{Failed, Step};
 use super::{Clusters, Patterns, Settings};
 use crate::groups::Kind;
 use crate::options::{self, Changes, Resource, Source};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::describe_configs_request::DescribeConfigsRequest;
-use crate::types::Instant;
 use crate::words::examples;
 use crate::{Admin, Error, check};
 

@@ -5,23 +5,22 @@
 
 use std::collections::BTreeMap;
 
+use ottla_client::client::CallError;
+use ottla_client::client::group::share_offsets::{alter_request, describe_request};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_share_group_offsets_response::DescribeShareGroupOffsetsResponseGroup;
+use ottla_protocol::messages::offset_commit_request::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use ottla_protocol::messages::offset_fetch_request::{OffsetFetchRequest, OffsetFetchRequestGroup};
+use ottla_protocol::messages::offset_fetch_response::OffsetFetchResponseGroup;
+use ottla_protocol::wire::Text;
+
 use super::Patterns;
 use super::trouble::{Failed, Step};
-use crate::client::CallError;
-use crate::client::group::share_offsets::{alter_request, describe_request};
 use crate::cluster::{self, PartitionId, by_topic};
 use crate::coordinators::Coordinators;
 use crate::groups::{self, Kind};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::describe_share_group_offsets_response::DescribeShareGroupOffsetsResponseGroup;
-use crate::protocol::messages::offset_commit_request::{
-    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
-use crate::protocol::messages::offset_fetch_request::{
-    OffsetFetchRequest, OffsetFetchRequestGroup,
-};
-use crate::protocol::messages::offset_fetch_response::OffsetFetchResponseGroup;
-use crate::protocol::wire::Text;
 use crate::words::examples;
 use crate::{Admin, Error, check, only};
 

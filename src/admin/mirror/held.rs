@@ -20,9 +20,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use crate::protocol::records::batch::Batch;
-use crate::protocol::records::control::ControlType;
-use crate::types::{Instant, ProducerId, ProducerIdAndEpoch, TopicIdPartition};
+use ottla_base::types::{Instant, ProducerId, ProducerIdAndEpoch, TopicIdPartition};
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::control::ControlType;
 
 mod cut;
 #[cfg(test)]

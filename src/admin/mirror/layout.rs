@@ -3,16 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use ottla_base::types::TopicId;
+use ottla_client::client::read_topic;
+use ottla_config::config::mirror::{MirrorSource, SOURCE};
+use ottla_config::config::schemas;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::metadata_response::MetadataResponseTopic;
+use ottla_protocol::wire::Text;
+
 use super::trouble::{Failed, Step, Stop};
 use super::{Clusters, Patterns, matches};
-use crate::client::read_topic;
 use crate::cluster::PartitionId;
-use crate::config::mirror::{MirrorSource, SOURCE};
-use crate::config::schemas;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::metadata_response::MetadataResponseTopic;
-use crate::protocol::wire::Text;
-use crate::types::TopicId;
 use crate::{Admin, Error, cluster, options};
 
 /// The options of a copy that the mirror decides by.

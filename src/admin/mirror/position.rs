@@ -6,16 +6,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ottla_client::client::fetch::{EARLIEST, LATEST};
+use ottla_client::client::offsets::Isolation;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::fetch_response::PartitionData;
+use ottla_protocol::mirror::is_filler;
+use ottla_protocol::records::batch::Batch;
+
 use super::batches::{self, Position};
 use super::layout::Link;
 use super::requests::{self, Fetch, PARTITION_BYTES_MAX, Results, Wanted};
 use super::trouble::{Failed, Step, Stop, Trouble};
-use crate::client::fetch::{EARLIEST, LATEST};
-use crate::client::offsets::Isolation;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::fetch_response::PartitionData;
-use crate::protocol::mirror::is_filler;
-use crate::protocol::records::batch::Batch;
 use crate::{Admin, Error};
 
 /// The last batches of so many bytes are in memory together, of each cluster.

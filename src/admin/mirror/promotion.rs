@@ -6,6 +6,16 @@
 
 use std::collections::BTreeSet;
 
+use ottla_base::types::ProducerId;
+use ottla_client::client::fetch::LATEST;
+use ottla_client::client::offsets::Isolation;
+use ottla_config::config::mirror::SOURCE;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_producers_response::ProducerState;
+use ottla_protocol::messages::write_txn_markers_request::{
+    WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
+};
+use ottla_protocol::mirror::is_mirrored_id;
 use serde::Serialize;
 
 use super::commit_notes::{Fence, OnDoubt};
@@ -19,18 +29,8 @@ use super::requests::{self, all_of};
 use super::rounds::{Ends, GroupOutcomes, Purpose, Round, Stability, not_yet};
 use super::trouble::{Failed, Step};
 use super::{Clusters, Patterns, Settings, retry};
-use crate::client::fetch::LATEST;
-use crate::client::offsets::Isolation;
-use crate::config::mirror::SOURCE;
 use crate::offsets::Offsets;
 use crate::options::{self, Changes};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::describe_producers_response::ProducerState;
-use crate::protocol::messages::write_txn_markers_request::{
-    WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
-};
-use crate::protocol::mirror::is_mirrored_id;
-use crate::types::ProducerId;
 use crate::words::examples;
 use crate::{Admin, Error, check, only};
 

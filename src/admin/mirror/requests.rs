@@ -7,32 +7,32 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_base::env::erased::Boxed;
+use ottla_base::types::TopicId;
+use ottla_client::client::CallError;
+use ottla_client::client::offsets::Isolation;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::delete_records_request::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
+use ottla_protocol::messages::describe_producers_request::{
+    DescribeProducersRequest, TopicRequest,
+};
+use ottla_protocol::messages::describe_producers_response::ProducerState;
+use ottla_protocol::messages::envelope_request::EnvelopeRequest;
+use ottla_protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
+use ottla_protocol::messages::fetch_response::{FetchResponse, PartitionData};
+use ottla_protocol::messages::list_offsets_request::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+use ottla_protocol::mirror::{
+    AppendCall, AppendReply, NO_MIRROR, OTHER_SOURCE, PARTITIONS_MAX, PartitionAppend,
+};
+use ottla_protocol::wire::{Records, Request, Text};
 
 use super::layout::Place;
 use super::trouble::{Failed, Step};
-use crate::client::CallError;
-use crate::client::offsets::Isolation;
 use crate::cluster::by_topic;
-use crate::env::erased::Boxed;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::delete_records_request::{
-    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
-};
-use crate::protocol::messages::describe_producers_request::{
-    DescribeProducersRequest, TopicRequest,
-};
-use crate::protocol::messages::describe_producers_response::ProducerState;
-use crate::protocol::messages::envelope_request::EnvelopeRequest;
-use crate::protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
-use crate::protocol::messages::fetch_response::{FetchResponse, PartitionData};
-use crate::protocol::messages::list_offsets_request::{
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
-};
-use crate::protocol::mirror::{
-    AppendCall, AppendReply, NO_MIRROR, OTHER_SOURCE, PARTITIONS_MAX, PartitionAppend,
-};
-use crate::protocol::wire::{Records, Request, Text};
-use crate::types::TopicId;
 use crate::{Admin, Error, check, join_all};
 
 /// The default of a consumer's `max.partition.fetch.bytes`. A larger batch comes all the same.
@@ -469,8 +469,9 @@ pub(super) async fn delete_records(copy: &Admin, places: &[&Place], starts: &[i6
 
 #[cfg(test)]
 mod tests {
+    use ottla_protocol::messages::fetch_response::FetchableTopicResponse;
+
     use super::*;
-    use crate::protocol::messages::fetch_response::FetchableTopicResponse;
 
     /// Of a fetch of two partitions at offset 5.
     fn is_withheld(throttle_time_ms: i32, error: ErrorCode, partitions: &[PartitionData]) -> bool {

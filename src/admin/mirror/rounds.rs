@@ -13,6 +13,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ottla_client::client::fetch::LATEST;
+use ottla_client::client::offsets::Isolation;
+use ottla_protocol::error::ErrorCode;
+
 use super::following::SourceOptions;
 use super::groups::{self, Commits, Group, GroupReader, Note, OWN_GROUP};
 use super::layout::{Layout, Options, Place};
@@ -20,11 +24,8 @@ use super::requests::{self, Results};
 use super::translation::TOMBSTONE_TIME;
 use super::trouble::{Failed, Step, Stop, Trouble};
 use super::{Clusters, Settings};
-use crate::client::fetch::LATEST;
-use crate::client::offsets::Isolation;
 use crate::groups::Kind;
 use crate::offsets::Offsets;
-use crate::protocol::error::ErrorCode;
 use crate::{Admin, Error};
 
 /// Rounds leave a topic out when it has been in trouble for so long. An election takes less.

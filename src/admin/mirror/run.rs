@@ -9,6 +9,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Poll;
 use std::time::Duration;
 
+use ottla_base::env::erased::Boxed;
+use ottla_base::types::{Instant, TopicIdPartition};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::fetch_response::PartitionData;
+
 use self::groups::RoundMaker;
 use self::release::Releaser;
 use self::topics::TopicWatch;
@@ -21,11 +26,7 @@ use super::rounds::TombstoneDeadlines;
 use super::trouble::{Failed, SLOWED_BY_QUOTA, Step, Stop, Trouble};
 use super::{Clusters, Settings};
 use crate::cluster::PartitionId;
-use crate::env::erased::Boxed;
 use crate::options::Changes;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::fetch_response::PartitionData;
-use crate::types::{Instant, TopicIdPartition};
 
 mod groups;
 mod release;

@@ -4,6 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_client::client::fetch::LATEST;
+use ottla_client::client::offsets::Isolation;
+use ottla_protocol::error::ErrorCode;
 use serde::Serialize;
 
 use super::batches::{self, Response};
@@ -16,9 +19,6 @@ use super::rounds::TombstoneDeadlines;
 use super::trouble::{Failed, SLOWED_BY_QUOTA, Step, Stop, Trouble};
 use super::{Clusters, Patterns, creation, retry};
 use crate::Admin;
-use crate::client::fetch::LATEST;
-use crate::client::offsets::Isolation;
-use crate::protocol::error::ErrorCode;
 
 /// A mirror without a round for so long is in trouble, or does not run.
 const ROUND_AGE_MAX_MS: i64 = 60_000;

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use ottla_config::config::alter::ResourceType;
+use ottla_config::config::durability;
+use ottla_config::config::mirror::SOURCE;
+use ottla_config::config::option::split_list;
+use ottla_config::config::substitute::Substitute;
+
 use super::layout::Options;
-use crate::config::alter::ResourceType;
-use crate::config::durability;
-use crate::config::mirror::SOURCE;
-use crate::config::option::split_list;
-use crate::config::substitute::Substitute;
 use crate::options::{Changes, TopicOption};
 use crate::reassignment::throttle;
 
@@ -166,8 +167,9 @@ fn has_value(described: &Described, name: &str, value: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use ottla_config::config::topic::TOPIC_OPTIONS;
+
     use super::*;
-    use crate::config::topic::TOPIC_OPTIONS;
     use crate::options::Source;
 
     fn described(is_set: bool, options: &[(&str, &str)]) -> Described {

@@ -4,9 +4,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::mirror::NO_MIRROR;
+
 use crate::Error;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::mirror::NO_MIRROR;
 
 const WAYS_OUT: &str =
     "Keep the copy with `ottla mirror failover`, or delete it, and the mirror copies it again";

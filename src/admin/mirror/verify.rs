@@ -8,6 +8,11 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
+use ottla_client::client::CallError;
+use ottla_client::client::aborted::AbortedTransactions;
+use ottla_client::client::fetch::{EARLIEST, LATEST};
+use ottla_client::client::offsets::Isolation;
+use ottla_protocol::records::batch::Batch;
 use serde::Serialize;
 
 use self::last_values::{Keys, LastValues, Verdict};
@@ -20,11 +25,6 @@ use super::requests::{self, Fetch, Wanted};
 use super::rounds::not_yet;
 use super::trouble::{Failed, Step, Stop, Trouble};
 use super::{Clusters, Patterns, retry};
-use crate::client::CallError;
-use crate::client::aborted::AbortedTransactions;
-use crate::client::fetch::{EARLIEST, LATEST};
-use crate::client::offsets::Isolation;
-use crate::protocol::records::batch::Batch;
 use crate::words::examples;
 use crate::{Admin, Error, Retries, only};
 

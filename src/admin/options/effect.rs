@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use ottla_base::types::cold::ColdCollect;
+use ottla_config::config::mirror::SOURCE;
+
 use super::{Changes, TopicOption};
-use crate::config::mirror::SOURCE;
-use crate::types::cold::ColdCollect;
 
 /// The options that decide which records a topic keeps.
 const RETAINING: [&str; 6] = [

@@ -4,9 +4,10 @@
 
 use std::collections::BTreeSet;
 
+use ottla_client::client::fetch::LATEST;
+use ottla_client::client::offsets::Position;
+
 use super::{Changes, Resource, describe};
-use crate::client::fetch::LATEST;
-use crate::client::offsets::Position;
 use crate::cluster::{self, Partition, PartitionId};
 use crate::disks::LogDirs;
 use crate::{Admin, Error, offsets, only};

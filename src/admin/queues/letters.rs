@@ -4,20 +4,20 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use ottla_base::types::Instant;
+use ottla_base::types::cold::ColdCollect;
+use ottla_client::client::queue::journal::Journal;
+use ottla_client::client::queue::letters::DeadLetter;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::queue::header;
+use ottla_protocol::records::record::{Header, Record};
+use ottla_security::acl::{AclFilter, ResourceType};
 use serde::Serialize;
 
 use super::Queue;
-use crate::client::queue::journal::Journal;
-use crate::client::queue::letters::DeadLetter;
 use crate::cluster::{self, PartitionId};
 use crate::logs::Logs;
 use crate::options::{self, Resource, Setting};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::queue::header;
-use crate::protocol::records::record::{Header, Record};
-use crate::security::acl::{AclFilter, ResourceType};
-use crate::types::Instant;
-use crate::types::cold::ColdCollect;
 use crate::{Admin, Error, acls, only};
 
 pub const TOPIC_OPTION: &str = "errors.deadletterqueue.topic.name";

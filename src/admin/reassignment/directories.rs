@@ -2,17 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_base::types::Instant;
+use ottla_base::types::cold::ColdCollect;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::alter_replica_log_dirs_request::{
+    AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
+};
+use ottla_protocol::wire::Text;
+
 use super::running::Running;
 use super::{Move, POLL_INTERVAL, PROPAGATION_MAX, Report};
 use crate::cluster::PartitionId;
 use crate::disks::LogDirs;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::alter_replica_log_dirs_request::{
-    AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
-};
-use crate::protocol::wire::Text;
-use crate::types::Instant;
-use crate::types::cold::ColdCollect;
 use crate::{Admin, Error, check, only};
 
 /// The directory of each replica, by its partition and its broker.

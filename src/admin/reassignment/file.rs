@@ -4,12 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_base::types::cold::ColdSort;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::Move;
 use crate::cluster::{Partition, PartitionId};
-use crate::types::cold::ColdSort;
 
 /// `--generate` prints these two lines, each above a file.
 pub const CURRENT_HEADING: &str = "Current partition replica assignment";

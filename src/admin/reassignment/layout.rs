@@ -7,6 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_base::types::cold::{ColdCollect, ColdSort};
+
 use super::directories::{self, Places};
 use super::file::Assignment;
 use super::planner::{self, Aim, Broker, Placement, Role, TooFewBrokers};
@@ -16,7 +18,6 @@ use crate::disks::LogDirs;
 use crate::health::replicas::SparseTopics;
 use crate::quorum::NO_LEADER;
 use crate::survey::Survey;
-use crate::types::cold::{ColdCollect, ColdSort};
 use crate::visibility::ANY_TOPIC;
 use crate::words::{examples, joined, plural};
 use crate::{Admin, Error};

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
+
 use super::{PARTITIONS_PER_REQUEST, POLL_INTERVAL, PROPAGATION_MAX, Report, partitions_of};
 use crate::cluster::{self, Partition, PartitionId, by_topic};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
 use crate::{Admin, Error, check};
 
 /// With the numbers of the protocol.

@@ -6,8 +6,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use ottla_base::types::cold::ColdSort;
+
 use self::model::{Duty, Model, Scope};
-use crate::types::cold::ColdSort;
 
 mod balance;
 mod model;

@@ -1,10 +1,11 @@
 //! The first and the last step of removing a broker: its cordon, and the end of its registration.
 
+use ottla_config::config::cordon::CORDONED_LOG_DIRS;
+use ottla_protocol::messages::unregister_broker_request::UnregisterBrokerRequest;
+
 use super::Report;
 use crate::cluster::{self, RegisteredBroker};
-use crate::config::cordon::CORDONED_LOG_DIRS;
 use crate::options::{self, Changes};
-use crate::protocol::messages::unregister_broker_request::UnregisterBrokerRequest;
 use crate::{Admin, Error, check};
 
 /// The broker gets no new replicas until it is unregistered.

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use ottla_base::types::cold::{ColdCollect, ColdSort};
+use ottla_protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
+
 use super::directories::Places;
 use super::{Move, PROPAGATION_MAX, layout, without};
 use crate::cluster::{self, PartitionId};
 use crate::disks::LogDirs;
-use crate::protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
-use crate::types::cold::{ColdCollect, ColdSort};
 use crate::{Admin, Error, check};
 
 pub struct Running {

@@ -3,10 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_base::types::cold::ColdCollect;
+use ottla_protocol::error::ErrorCode;
+
 use super::{Move, Report, running};
 use crate::options::{self, Changes};
-use crate::protocol::error::ErrorCode;
-use crate::types::cold::ColdCollect;
 use crate::words::joined;
 use crate::{Admin, Error, cluster};
 

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use ottla_config::config::schemas::{OWNER, PINNED, TOPIC, initial_options};
+use ottla_schema::schema::model::quoted;
+use ottla_schema::schema::rest::{Call, Error, Method, code, escaped, members};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{Entry, Registry, ask, entry, subjects, versions};
-use crate::config::schemas::{OWNER, PINNED, TOPIC, initial_options};
 use crate::groups::description;
 use crate::options::{self, Changes, Resource};
-use crate::schema::model::quoted;
-use crate::schema::rest::{Call, Error, Method, code, escaped, members};
 use crate::{Admin, cluster};
 
 mod verification;
@@ -50,7 +50,7 @@ pub async fn adopt(admin: &Admin) -> Result<bool, crate::Error> {
             return Err(crate::Error::Conflict(line));
         }
         Ok(_) | Err(crate::Error::NotFound(_)) => {}
-        Err(error) if error.is(crate::protocol::error::ErrorCode::GroupIdNotFound) => {}
+        Err(error) if error.is(ottla_protocol::error::ErrorCode::GroupIdNotFound) => {}
         Err(error) => return Err(error),
     }
 

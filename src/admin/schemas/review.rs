@@ -1,13 +1,13 @@
 //! Schemas for people: the text of a version, how two differ, and whether a new one would be accepted.
 
+use ottla_schema::schema::content::{Content, Reference, Resolved};
+use ottla_schema::schema::model::{Form, Roles};
+use ottla_schema::schema::rest::{Call, Error, Method, code, escaped, members};
 use serde::Serialize;
 use serde_json::Value;
 use similar::{Algorithm, ChangeTag, capture_diff_slices};
 
 use super::{Entry, Registry, ask, entry, with_imports};
-use crate::schema::content::{Content, Reference, Resolved};
-use crate::schema::model::{Form, Roles};
-use crate::schema::rest::{Call, Error, Method, code, escaped, members};
 
 /// The comparison takes the square of the lines that differ.
 const COMPARED_LINES_MAX: usize = 5000;

@@ -7,15 +7,15 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use hyper::{Request, Uri};
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::Boxed;
+use ottla_client::client::web::Resource;
+use ottla_schema::schema::rest::{self, ACCEPTS_UNKNOWN, Call, Error, Reply, code};
+use ottla_security::secret::Secret;
 use percent_encoding::percent_decode_str;
 
 use super::Registry;
-use crate::client::web::Resource;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::Boxed;
-use crate::schema::rest::{self, ACCEPTS_UNKNOWN, Call, Error, Reply, code};
-use crate::security::secret::Secret;
 
 const WAIT_MAX: Duration = Duration::from_secs(30);
 const BODY_BYTES_MAX: usize = 64 << 20;

@@ -6,26 +6,26 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ottla_base::types::ProducerId;
+use ottla_client::client::fetch::LATEST;
+use ottla_client::client::offsets::Isolation;
+use ottla_config::config::mirror::SOURCE;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_producers_request::{
+    DescribeProducersRequest, TopicRequest,
+};
+use ottla_protocol::messages::list_transactions_request::ListTransactionsRequest;
+use ottla_protocol::messages::write_txn_markers_request::{
+    WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
+};
+use ottla_protocol::mirror::is_mirrored_id;
+use ottla_protocol::wire::Text;
 use serde::Serialize;
 
 use super::visibility::{self, Visibility};
 use super::{COORDINATORS, describe, read_list};
-use crate::client::fetch::LATEST;
-use crate::client::offsets::Isolation;
 use crate::cluster::{self, Partition, by_topic};
-use crate::config::mirror::SOURCE;
 use crate::offsets::{self, ByLeader};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::describe_producers_request::{
-    DescribeProducersRequest, TopicRequest,
-};
-use crate::protocol::messages::list_transactions_request::ListTransactionsRequest;
-use crate::protocol::messages::write_txn_markers_request::{
-    WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
-};
-use crate::protocol::mirror::is_mirrored_id;
-use crate::protocol::wire::Text;
-use crate::types::ProducerId;
 use crate::{Admin, Error, check, only, options};
 
 const RIGHTS: &str = "to tell a hanging transaction from a running one, the user needs Describe on all \

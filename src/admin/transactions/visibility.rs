@@ -1,11 +1,12 @@
 //! Finds out whether the user sees every transaction. Brokers leave out what the user may not describe, without
 //! an error, so a running transaction would look as if no coordinator knew it.
 
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_transactions_request::DescribeTransactionsRequest;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::{AclFilter, PatternType, ResourceType};
+
 use super::COORDINATORS;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::describe_transactions_request::DescribeTransactionsRequest;
-use crate::protocol::wire::Text;
-use crate::security::acl::{AclFilter, PatternType, ResourceType};
 use crate::{Admin, Error, acls, cluster, only};
 
 /// No ACL is expected to name this id, or to end with it.

@@ -2,7 +2,7 @@
 
 use tracing::Level;
 
-/// A target is the path of a module, such as `ottla::quorum`. The empty one is the root. A target without a
+/// A target is the path of a module, such as `ottla_controller::quorum`. The empty one is the root. A target without a
 /// level of its own has that of its nearest parent.
 pub trait Loggers: Send + Sync {
     /// `None`: nothing is logged.

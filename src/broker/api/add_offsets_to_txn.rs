@@ -4,20 +4,21 @@
 
 use std::collections::BTreeSet;
 
+use ottla_base::types::{ProducerId, ProducerIdAndEpoch};
+use ottla_coordinator::group;
+use ottla_coordinator::transaction::TopicPartitions;
+use ottla_coordinator::transaction::partitions::AddPartitions;
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::add_offsets_to_txn_request::AddOffsetsToTxnRequest;
+use ottla_protocol::messages::add_offsets_to_txn_response::AddOffsetsToTxnResponse;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::Operation;
+
 use crate::api::RequestContext;
 use crate::api::error::versions;
 use crate::coordination::transactions::Join;
-use crate::coordinator::group;
-use crate::coordinator::transaction::TopicPartitions;
-use crate::coordinator::transaction::partitions::AddPartitions;
-use crate::metadata::authorizer::Access;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::add_offsets_to_txn_request::AddOffsetsToTxnRequest;
-use crate::protocol::messages::add_offsets_to_txn_response::AddOffsetsToTxnResponse;
-use crate::protocol::wire::Text;
-use crate::security::acl::Operation;
-use crate::types::{ProducerId, ProducerIdAndEpoch};
 
 pub async fn handle(
     ctx: RequestContext,

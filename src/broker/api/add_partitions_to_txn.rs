@@ -7,24 +7,25 @@
 //! All partitions of a transaction join it, or none. The transactions of one request are decided together, and
 //! none of them waits here for the end of its predecessor: the others would wait with it.
 
-use crate::api::RequestContext;
-use crate::api::error::versions;
-use crate::coordination::transactions::Join;
-use crate::coordinator::transaction::TopicPartitions;
-use crate::coordinator::transaction::partitions::AddPartitions;
-use crate::metadata::authorizer::Access;
-use crate::metadata::image::MetadataImage;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::add_partitions_to_txn_request::{
+use ottla_base::types::{ProducerId, ProducerIdAndEpoch};
+use ottla_coordinator::transaction::TopicPartitions;
+use ottla_coordinator::transaction::partitions::AddPartitions;
+use ottla_metadata::authorizer::Access;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::add_partitions_to_txn_request::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
 };
-use crate::protocol::messages::add_partitions_to_txn_response::{
+use ottla_protocol::messages::add_partitions_to_txn_response::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnResponse, AddPartitionsToTxnResult,
     AddPartitionsToTxnTopicResult,
 };
-use crate::security::acl::Operation;
-use crate::types::{ProducerId, ProducerIdAndEpoch};
+use ottla_security::acl::Operation;
+
+use crate::api::RequestContext;
+use crate::api::error::versions;
+use crate::coordination::transactions::Join;
 
 const BY_BROKERS_SINCE: i16 = 4;
 /// Brokers add partitions only for clients that do not do it themselves.

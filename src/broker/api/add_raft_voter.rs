@@ -4,12 +4,13 @@
 //!
 //! The leader of the quorum decides. A broker sends the request on to it.
 
+use ottla_base::types::NodeId;
+use ottla_config::config::listener::ListenerRole;
+use ottla_controller::quorum::voters::VoterEndpoint;
+use ottla_protocol::messages::add_raft_voter_request::AddRaftVoterRequest;
+use ottla_protocol::messages::add_raft_voter_response::AddRaftVoterResponse;
+
 use crate::api::RequestContext;
-use crate::config::listener::ListenerRole;
-use crate::protocol::messages::add_raft_voter_request::AddRaftVoterRequest;
-use crate::protocol::messages::add_raft_voter_response::AddRaftVoterResponse;
-use crate::quorum::voters::VoterEndpoint;
-use crate::types::NodeId;
 
 pub async fn handle(ctx: RequestContext, request: AddRaftVoterRequest) -> AddRaftVoterResponse {
     let quorum = ctx.broker.quorum();

@@ -2,23 +2,24 @@
 //! the levels of its log, and checks its own options against its directories and its stores. The controller decides
 //! the rest (`controller/configs`).
 
-use crate::api::{ReceivedRequest, RequestContext, Response, Stage, broker_loggers};
-use crate::config::cordon::{self, CORDONED_LOG_DIRS};
-use crate::config::tls::is_tls_key;
-use crate::controller::request::ControllerRequest;
-use crate::env::Env;
-use crate::metadata::authorizer::refusal_message;
-use crate::metadata::image::ConfigResource;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::alter_configs_request::AlterConfigsRequest;
-use crate::protocol::messages::alter_configs_response as replaced;
-use crate::protocol::messages::incremental_alter_configs_request::{
+use ottla_base::env::Env;
+use ottla_base::types::NodeId;
+use ottla_config::config::cordon::{self, CORDONED_LOG_DIRS};
+use ottla_config::config::tls::is_tls_key;
+use ottla_controller::controller::request::ControllerRequest;
+use ottla_metadata::authorizer::refusal_message;
+use ottla_metadata::image::ConfigResource;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::alter_configs_request::AlterConfigsRequest;
+use ottla_protocol::messages::alter_configs_response as replaced;
+use ottla_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
-use crate::protocol::messages::incremental_alter_configs_response::AlterConfigsResourceResponse;
-use crate::protocol::wire::Text;
-use crate::security::acl::Operation;
-use crate::types::NodeId;
+use ottla_protocol::messages::incremental_alter_configs_response::AlterConfigsResourceResponse;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::Operation;
+
+use crate::api::{ReceivedRequest, RequestContext, Response, Stage, broker_loggers};
 
 const SET: i8 = 0;
 const DELETE: i8 = 1;

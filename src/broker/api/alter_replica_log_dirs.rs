@@ -4,14 +4,15 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::RequestContext;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::alter_replica_log_dirs_request::AlterReplicaLogDirsRequest;
-use crate::protocol::messages::alter_replica_log_dirs_response::{
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::alter_replica_log_dirs_request::AlterReplicaLogDirsRequest;
+use ottla_protocol::messages::alter_replica_log_dirs_response::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult, AlterReplicaLogDirsResponse,
 };
-use crate::protocol::wire::Text;
-use crate::storage::NotHosted;
+use ottla_protocol::wire::Text;
+use ottla_storage::storage::NotHosted;
+
+use crate::api::RequestContext;
 use crate::to_code::ToCode;
 
 pub async fn handle(

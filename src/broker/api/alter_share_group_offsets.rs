@@ -3,21 +3,22 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::RequestContext;
-use crate::api::authorization::TopicRef;
-use crate::api::group_request::{check_id, item_fields};
-use crate::coordinator::group::GroupError;
-use crate::coordinator::share::FEATURE;
-use crate::metadata::authorizer::Access;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::alter_share_group_offsets_request::AlterShareGroupOffsetsRequest as Request;
-use crate::protocol::messages::alter_share_group_offsets_response::{
+use ottla_coordinator::group::GroupError;
+use ottla_coordinator::share::FEATURE;
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::alter_share_group_offsets_request::AlterShareGroupOffsetsRequest as Request;
+use ottla_protocol::messages::alter_share_group_offsets_response::{
     AlterShareGroupOffsetsResponse as Response,
     AlterShareGroupOffsetsResponsePartition as PartitionResult,
     AlterShareGroupOffsetsResponseTopic as TopicResult,
 };
+use ottla_security::acl::Operation;
+
+use crate::api::RequestContext;
+use crate::api::authorization::TopicRef;
+use crate::api::group_request::{check_id, item_fields};
 use crate::queues::share_groups::change_state;
-use crate::security::acl::Operation;
 
 pub async fn handle(ctx: RequestContext, request: Request, access: Access) -> Response {
     alter(&ctx, &request, &access).await.unwrap_or_else(|error| {

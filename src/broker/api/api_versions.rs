@@ -7,17 +7,18 @@
 //!
 //! A request of an unknown version is answered in version 0, with the versions of this API (KIP-511).
 
-use super::table::{APIS, Api};
-use super::{ReceivedRequest, RequestContext, ResponseEncoder, Stage};
-use crate::controller::features::{FEATURES, KRAFT_VERSION};
-use crate::metadata::image::MetadataImage;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::api_versions_request::ApiVersionsRequest;
-use crate::protocol::messages::api_versions_response::{
+use ottla_controller::controller::features::{FEATURES, KRAFT_VERSION};
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::api_versions_request::ApiVersionsRequest;
+use ottla_protocol::messages::api_versions_response::{
     ApiVersion, ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey,
 };
-use crate::protocol::wire::Text;
+use ottla_protocol::wire::Text;
+
+use super::table::{APIS, Api};
+use super::{ReceivedRequest, RequestContext, ResponseEncoder, Stage};
 
 const VERSION_MAX: i16 = 5;
 /// What a connection keeps of the name of its client's software, and of the version.

@@ -2,17 +2,18 @@
 
 use std::sync::Arc;
 
+use ottla_base::types::TopicId;
+use ottla_metadata::authorizer::Access;
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::topic::Topic;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::wire::Request;
+use ottla_security::acl::{Operation, ResourceType};
+
 use crate::api::refusals::Refusable;
 use crate::api::table::Api;
 use crate::api::{ReceivedRequest, RequestContext, Response};
-use crate::metadata::authorizer::Access;
-use crate::metadata::image::MetadataImage;
-use crate::metadata::topic::Topic;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::wire::Request;
-use crate::security::acl::{Operation, ResourceType};
-use crate::types::TopicId;
 
 /// Who checks the operations that a row of the table lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,15 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use ottla_base::env::loggers::Loggers;
+use ottla_base::types::cold::ColdCollect;
 use ottla_base::warn;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
+use ottla_protocol::messages::incremental_alter_configs_request::AlterableConfig;
+use ottla_protocol::wire::Text;
 use tracing::Level;
-
-use crate::env::loggers::Loggers;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
-use crate::protocol::messages::incremental_alter_configs_request::AlterableConfig;
-use crate::protocol::wire::Text;
-use crate::types::cold::ColdCollect;
 
 const DYNAMIC_BROKER_LOGGER_CONFIG: i8 = 6;
 const ROOT: &str = "root";

@@ -3,19 +3,19 @@
 //! The sender needs Describe on the cluster, and gets only the topics that it may describe.
 
 use bytes::Bytes;
+use ottla_admin::clients::report::Query;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_security::acl::{Operation, ResourceType};
 
 use super::private_table::PrivateCall;
 use super::{RequestContext, Stage};
-use crate::admin::clients::report::Query;
 use crate::broker::Broker;
 use crate::broker::clients::activity::Refusal;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::metadata::authorizer::Access;
 use crate::peers::turns::Turns;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::security::acl::{Operation, ResourceType};
 
 /// The error that a response has for a topic, or for one of its partitions.
 pub(super) struct TopicError<'a> {

@@ -2,16 +2,17 @@
 //!
 //!    1  which protocol a member speaks
 
-use crate::api::RequestContext;
-use crate::api::consumer_group_heartbeat::check_feature;
-use crate::metadata::authorizer::Access;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::consumer_group_describe_request::ConsumerGroupDescribeRequest;
-use crate::protocol::messages::consumer_group_describe_response::{
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::consumer_group_describe_request::ConsumerGroupDescribeRequest;
+use ottla_protocol::messages::consumer_group_describe_response::{
     ConsumerGroupDescribeResponse, DescribedGroup,
 };
-use crate::protocol::wire::Text;
-use crate::security::acl::{Operation, ResourceType};
+use ottla_protocol::wire::Text;
+use ottla_security::acl::{Operation, ResourceType};
+
+use crate::api::RequestContext;
+use crate::api::consumer_group_heartbeat::check_feature;
 
 pub async fn handle(
     ctx: RequestContext,

@@ -3,18 +3,19 @@
 //!
 //!    1  topics by a regular expression; a client makes its member id itself
 
+use ottla_base::env::Env;
+use ottla_base::types::Uuid;
+use ottla_coordinator::group::GroupError;
+use ottla_coordinator::group::consumer::heartbeat::check;
+use ottla_metadata::authorizer::{Access, refusal_message};
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
+use ottla_protocol::messages::consumer_group_heartbeat_response::ConsumerGroupHeartbeatResponse;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::Operation;
+
 use crate::api::RequestContext;
-use crate::coordinator::group::GroupError;
-use crate::coordinator::group::consumer::heartbeat::check;
-use crate::env::Env;
-use crate::metadata::authorizer::{Access, refusal_message};
-use crate::metadata::image::MetadataImage;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
-use crate::protocol::messages::consumer_group_heartbeat_response::ConsumerGroupHeartbeatResponse;
-use crate::protocol::wire::Text;
-use crate::security::acl::Operation;
-use crate::types::Uuid;
 
 /// Groups of the newer protocol are there from level 1 on.
 const FEATURE: &str = "group.version";

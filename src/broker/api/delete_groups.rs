@@ -2,19 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use crate::api::RequestContext;
-use crate::coordinator::group::Groups;
-use crate::coordinator::group::kind::GroupKind;
-use crate::metadata::authorizer::Access;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::delete_groups_request::DeleteGroupsRequest;
-use crate::protocol::messages::delete_groups_response::{
+use ottla_base::types::cold::ColdCollect;
+use ottla_coordinator::group::Groups;
+use ottla_coordinator::group::kind::GroupKind;
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::delete_groups_request::DeleteGroupsRequest;
+use ottla_protocol::messages::delete_groups_response::{
     DeletableGroupResult, DeleteGroupsResponse,
 };
-use crate::protocol::wire::Text;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::Operation;
+
+use crate::api::RequestContext;
 use crate::queues::share_groups::change_state;
-use crate::security::acl::Operation;
-use crate::types::cold::ColdCollect;
 
 pub async fn handle(
     ctx: RequestContext,

@@ -6,27 +6,28 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::api::RequestContext;
-use crate::api::error::versions;
-use crate::env::clock::Clock;
-use crate::env::{Env, probe};
-use crate::metadata::authorizer::Access;
-use crate::metadata::image::MetadataImage;
-use crate::metadata::topic::Topic;
-use crate::partition::Partition;
-use crate::partition::maintenance::HIGH_WATERMARK;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::delete_records_request::{
+use ottla_base::env::clock::Clock;
+use ottla_base::env::{Env, probe};
+use ottla_base::types::{Instant, Offset};
+use ottla_metadata::authorizer::Access;
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::topic::Topic;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
-use crate::protocol::messages::delete_records_response::{
+use ottla_protocol::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsResponse, DeleteRecordsTopicResult,
 };
-use crate::protocol::wire::Text;
-use crate::security::acl::Operation;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::Operation;
+use ottla_storage::partition::Partition;
+use ottla_storage::partition::maintenance::HIGH_WATERMARK;
+
+use crate::api::RequestContext;
+use crate::api::error::versions;
 use crate::to_code::ToCode;
-use crate::types::{Instant, Offset};
 
 const UNKNOWN: i64 = -1;
 

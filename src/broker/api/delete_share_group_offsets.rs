@@ -1,20 +1,21 @@
 //! DeleteShareGroupOffsets (key 92), version 0: a share group without members forgets some of its topics.
 
-use crate::api::RequestContext;
-use crate::api::authorization::TopicRef;
-use crate::api::group_request::{check_id, item_fields};
-use crate::coordinator::group::GroupError;
-use crate::coordinator::share::FEATURE;
-use crate::metadata::authorizer::Access;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::delete_share_group_offsets_request::DeleteShareGroupOffsetsRequest as Request;
-use crate::protocol::messages::delete_share_group_offsets_response::{
+use ottla_base::types::cold::ColdCollect;
+use ottla_coordinator::group::GroupError;
+use ottla_coordinator::share::FEATURE;
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::delete_share_group_offsets_request::DeleteShareGroupOffsetsRequest as Request;
+use ottla_protocol::messages::delete_share_group_offsets_response::{
     DeleteShareGroupOffsetsResponse as Response,
     DeleteShareGroupOffsetsResponseTopic as TopicResult,
 };
+use ottla_security::acl::Operation;
+
+use crate::api::RequestContext;
+use crate::api::authorization::TopicRef;
+use crate::api::group_request::{check_id, item_fields};
 use crate::queues::share_groups::change_state;
-use crate::security::acl::Operation;
-use crate::types::cold::ColdCollect;
 
 pub async fn handle(ctx: RequestContext, request: Request, access: Access) -> Response {
     delete(&ctx, &request, &access).await.unwrap_or_else(|error| {

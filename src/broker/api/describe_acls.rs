@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::RequestContext;
-use crate::controller::acls::{no_authorizer, unknown_filter};
-use crate::controller::api_error::ApiError;
-use crate::metadata::acls::Acls;
-use crate::protocol::messages::describe_acls_request::DescribeAclsRequest;
-use crate::protocol::messages::describe_acls_response::{
+use ottla_controller::controller::acls::{no_authorizer, unknown_filter};
+use ottla_controller::controller::api_error::ApiError;
+use ottla_metadata::acls::Acls;
+use ottla_protocol::messages::describe_acls_request::DescribeAclsRequest;
+use ottla_protocol::messages::describe_acls_response::{
     AclDescription, DescribeAclsResource, DescribeAclsResponse,
 };
-use crate::protocol::wire::Text;
-use crate::security::acl::{AclFilter, Operation, PatternType, Permission, ResourceType};
+use ottla_protocol::wire::Text;
+use ottla_security::acl::{AclFilter, Operation, PatternType, Permission, ResourceType};
+
+use crate::api::RequestContext;
 
 pub async fn handle(ctx: RequestContext, request: DescribeAclsRequest) -> DescribeAclsResponse {
     let authorizer = ctx.broker.authorizer();

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use super::RequestContext;
-use crate::metadata::quotas::{CLIENT_ID, IP, QuotaEntity, QuotaValues, USER};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::describe_client_quotas_request::{
+use ottla_metadata::quotas::{CLIENT_ID, IP, QuotaEntity, QuotaValues, USER};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_client_quotas_request::{
     ComponentData, DescribeClientQuotasRequest,
 };
-use crate::protocol::messages::describe_client_quotas_response::{
+use ottla_protocol::messages::describe_client_quotas_response::{
     DescribeClientQuotasResponse, EntityData, EntryData, ValueData,
 };
-use crate::protocol::wire::Text;
+use ottla_protocol::wire::Text;
+
+use super::RequestContext;
 
 const MATCH_EXACT: i8 = 0;
 const MATCH_DEFAULT: i8 = 1;

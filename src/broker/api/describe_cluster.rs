@@ -3,18 +3,19 @@
 //!    1  asks for brokers (1) or controllers (2); only a controller's listener answers the latter
 //!    2  the client may ask for fenced brokers too
 
-use crate::api::RequestContext;
-use crate::config::listener::ListenerRole;
-use crate::metadata::authorizer::{Access, refusal_message};
-use crate::metadata::image::{Endpoint, MetadataImage};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::describe_cluster_request::DescribeClusterRequest;
-use crate::protocol::messages::describe_cluster_response::{
+use ottla_base::types::NodeId;
+use ottla_config::config::listener::ListenerRole;
+use ottla_metadata::authorizer::{Access, refusal_message};
+use ottla_metadata::image::{Endpoint, MetadataImage};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_cluster_request::DescribeClusterRequest;
+use ottla_protocol::messages::describe_cluster_response::{
     DescribeClusterBroker, DescribeClusterResponse,
 };
-use crate::protocol::wire::Text;
-use crate::security::acl::Operation;
-use crate::types::NodeId;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::Operation;
+
+use crate::api::RequestContext;
 
 const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;

@@ -8,30 +8,31 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::admin::health::replicas::SparseTopic;
-use crate::admin::health::trouble::Report;
-use crate::api::{RequestContext, broker_loggers};
-use crate::config::alter::ResourceType;
-use crate::config::describe::{
+use ottla_admin::health::replicas::SparseTopic;
+use ottla_admin::health::trouble::Report;
+use ottla_base::env::Env;
+use ottla_base::types::cold::ColdCollect;
+use ottla_config::config::alter::ResourceType;
+use ottla_config::config::describe::{
     ConfigEntry, describe_broker, describe_cluster, describe_stored, describe_topic,
 };
-use crate::config::replicas::FACTOR;
-use crate::config::share::DeliveryConfig;
-use crate::controller::topics::check_name;
-use crate::env::Env;
-use crate::metadata::authorizer::{Access, refusal_message};
-use crate::metadata::image::{ConfigResource, MetadataImage};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::describe_configs_request::{
+use ottla_config::config::replicas::FACTOR;
+use ottla_config::config::share::DeliveryConfig;
+use ottla_controller::controller::topics::check_name;
+use ottla_metadata::authorizer::{Access, refusal_message};
+use ottla_metadata::image::{ConfigResource, MetadataImage};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_configs_request::{
     DescribeConfigsRequest, DescribeConfigsResource,
 };
-use crate::protocol::messages::describe_configs_response::{
+use ottla_protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsResponse, DescribeConfigsResult,
     DescribeConfigsSynonym,
 };
-use crate::protocol::wire::Text;
-use crate::security::acl::Operation;
-use crate::types::cold::ColdCollect;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::Operation;
+
+use crate::api::{RequestContext, broker_loggers};
 
 pub async fn handle(
     ctx: RequestContext,

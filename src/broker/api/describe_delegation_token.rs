@@ -1,18 +1,19 @@
 //! DescribeDelegationToken (key 41), versions 1 to 3: the tokens that the client may see, with their HMACs.
 
-use crate::api::RequestContext;
-use crate::metadata::authorizer::Access;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::delegation_token_record::DelegationTokenRecord;
-use crate::protocol::messages::describe_delegation_token_request::DescribeDelegationTokenRequest;
-use crate::protocol::messages::describe_delegation_token_response::{
+use ottla_base::types::cold::ColdCollect;
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::delegation_token_record::DelegationTokenRecord;
+use ottla_protocol::messages::describe_delegation_token_request::DescribeDelegationTokenRequest;
+use ottla_protocol::messages::describe_delegation_token_response::{
     DescribeDelegationTokenResponse, DescribedDelegationToken, DescribedDelegationTokenRenewer,
 };
-use crate::protocol::wire::Text;
-use crate::security::acl::{Operation, ResourceType};
-use crate::security::principal::Principal;
-use crate::security::sasl::delegation::{self, TokenSettings};
-use crate::types::cold::ColdCollect;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::{Operation, ResourceType};
+use ottla_security::principal::Principal;
+use ottla_security::sasl::delegation::{self, TokenSettings};
+
+use crate::api::RequestContext;
 
 pub async fn handle(
     ctx: RequestContext,

@@ -4,11 +4,12 @@
 //!    4  static members
 //!    6  a group that is not there is an error
 
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::messages::describe_groups_request::DescribeGroupsRequest;
+use ottla_protocol::messages::describe_groups_response::{DescribeGroupsResponse, DescribedGroup};
+use ottla_security::acl::{Operation, ResourceType};
+
 use crate::api::RequestContext;
-use crate::metadata::authorizer::Access;
-use crate::protocol::messages::describe_groups_request::DescribeGroupsRequest;
-use crate::protocol::messages::describe_groups_response::{DescribeGroupsResponse, DescribedGroup};
-use crate::security::acl::{Operation, ResourceType};
 
 pub async fn handle(
     ctx: RequestContext,

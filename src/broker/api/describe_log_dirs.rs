@@ -4,17 +4,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::api::RequestContext;
-use crate::broker::Broker;
-use crate::directory::LogDirectory;
-use crate::partition::Partition;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::describe_log_dirs_request::DescribeLogDirsRequest;
-use crate::protocol::messages::describe_log_dirs_response::{
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_log_dirs_request::DescribeLogDirsRequest;
+use ottla_protocol::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResponse, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
-use crate::protocol::wire::Text;
-use crate::storage::relocate::LogMove;
+use ottla_protocol::wire::Text;
+use ottla_storage::directory::LogDirectory;
+use ottla_storage::partition::Partition;
+use ottla_storage::storage::relocate::LogMove;
+
+use crate::api::RequestContext;
+use crate::broker::Broker;
 
 pub async fn handle(
     ctx: RequestContext,

@@ -1,14 +1,15 @@
 //! DescribeProducers (key 61), version 0: the producers of a partition, and their open transactions.
 
-use crate::api::RequestContext;
-use crate::metadata::authorizer::{Access, refusal_message};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::describe_producers_request::DescribeProducersRequest;
-use crate::protocol::messages::describe_producers_response::{
+use ottla_metadata::authorizer::{Access, refusal_message};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_producers_request::DescribeProducersRequest;
+use ottla_protocol::messages::describe_producers_response::{
     DescribeProducersResponse, PartitionResponse, ProducerState, TopicResponse,
 };
-use crate::protocol::wire::Text;
-use crate::security::acl::Operation;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::Operation;
+
+use crate::api::RequestContext;
 use crate::to_code::ToCode;
 
 pub async fn handle(

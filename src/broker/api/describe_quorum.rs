@@ -7,17 +7,18 @@
 //! Only the leader knows the log ends of the others. Another controller answers with the name of the
 //! leader. A broker sends the request on to the leader.
 
-use crate::api::RequestContext;
-use crate::config::listener::ListenerRole;
-use crate::directory::name::METADATA_TOPIC;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::describe_quorum_request::DescribeQuorumRequest;
-use crate::protocol::messages::describe_quorum_response::{
+use ottla_base::types::DirectoryId;
+use ottla_config::config::listener::ListenerRole;
+use ottla_controller::quorum::driver::{Description, ReplicaState};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_quorum_request::DescribeQuorumRequest;
+use ottla_protocol::messages::describe_quorum_response::{
     self, DescribeQuorumResponse, Listener, Node, PartitionData, TopicData,
 };
-use crate::protocol::wire::Text;
-use crate::quorum::driver::{Description, ReplicaState};
-use crate::types::DirectoryId;
+use ottla_protocol::wire::Text;
+use ottla_storage::directory::name::METADATA_TOPIC;
+
+use crate::api::RequestContext;
 
 const DIRECTORY_IDS_SINCE: i16 = 2;
 

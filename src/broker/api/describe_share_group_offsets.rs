@@ -4,26 +4,29 @@
 
 use std::collections::BTreeSet;
 
-use crate::api::RequestContext;
-use crate::api::authorization::TopicRef;
-use crate::api::group_request::{item_fields, silent};
-use crate::coordinator::group::GroupError;
-use crate::coordinator::group::assigned::reconcile::by_topic;
-use crate::coordinator::share::FEATURE;
-use crate::metadata::authorizer::Access;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequest as Request;
-use crate::protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup as RequestedGroup;
-use crate::protocol::messages::describe_share_group_offsets_response::{
+use ottla_base::types::TopicId;
+use ottla_coordinator::group::GroupError;
+use ottla_coordinator::group::assigned::reconcile::by_topic;
+use ottla_coordinator::share::FEATURE;
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_share_group_offsets_request::{
+    DescribeShareGroupOffsetsRequest as Request,
+    DescribeShareGroupOffsetsRequestGroup as RequestedGroup,
+};
+use ottla_protocol::messages::describe_share_group_offsets_response::{
     DescribeShareGroupOffsetsResponse as Response,
     DescribeShareGroupOffsetsResponseGroup as GroupResult,
     DescribeShareGroupOffsetsResponsePartition as PartitionResult,
     DescribeShareGroupOffsetsResponseTopic as TopicResult,
 };
-use crate::protocol::wire::Text;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::Operation;
+
+use crate::api::RequestContext;
+use crate::api::authorization::TopicRef;
+use crate::api::group_request::{item_fields, silent};
 use crate::queues::share_groups::{Progress, key, progress};
-use crate::security::acl::Operation;
-use crate::types::TopicId;
 
 /// The name of a topic, its id, and some of its partitions.
 type Selection = (Text, Result<TopicId, ErrorCode>, Vec<i32>);

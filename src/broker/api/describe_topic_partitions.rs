@@ -6,21 +6,22 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use crate::api::RequestContext;
-use crate::controller::topics::check_name;
-use crate::metadata::authorizer::Access;
-use crate::metadata::image::MetadataImage;
-use crate::metadata::topic::{PartitionRegistration, Topic};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::describe_topic_partitions_request::DescribeTopicPartitionsRequest;
-use crate::protocol::messages::describe_topic_partitions_response::{
+use ottla_base::types::NodeId;
+use ottla_base::types::cold::ColdCollect;
+use ottla_controller::controller::topics::check_name;
+use ottla_metadata::authorizer::Access;
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::topic::{PartitionRegistration, Topic};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_topic_partitions_request::DescribeTopicPartitionsRequest;
+use ottla_protocol::messages::describe_topic_partitions_response::{
     Cursor, DescribeTopicPartitionsResponse, DescribeTopicPartitionsResponsePartition,
     DescribeTopicPartitionsResponseTopic,
 };
-use crate::protocol::wire::Text;
-use crate::security::acl::{Operation, ResourceType};
-use crate::types::NodeId;
-use crate::types::cold::ColdCollect;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::{Operation, ResourceType};
+
+use crate::api::RequestContext;
 
 pub async fn handle(
     ctx: RequestContext,

@@ -1,13 +1,14 @@
 //! DescribeTransactions (key 65), version 0: the state of transactional ids.
 
-use crate::api::RequestContext;
-use crate::metadata::authorizer::Access;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::describe_transactions_request::DescribeTransactionsRequest;
-use crate::protocol::messages::describe_transactions_response::{
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_transactions_request::DescribeTransactionsRequest;
+use ottla_protocol::messages::describe_transactions_response::{
     DescribeTransactionsResponse, TransactionState,
 };
-use crate::security::acl::Operation;
+use ottla_security::acl::Operation;
+
+use crate::api::RequestContext;
 
 pub async fn handle(
     ctx: RequestContext,

@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::RequestContext;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::describe_user_scram_credentials_request::DescribeUserScramCredentialsRequest;
-use crate::protocol::messages::describe_user_scram_credentials_response::{
+use ottla_base::types::cold::ColdCollect;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_user_scram_credentials_request::DescribeUserScramCredentialsRequest;
+use ottla_protocol::messages::describe_user_scram_credentials_response::{
     CredentialInfo, DescribeUserScramCredentialsResponse, DescribeUserScramCredentialsResult,
 };
-use crate::protocol::wire::Text;
-use crate::security::sasl::scram::Hash;
-use crate::types::cold::ColdCollect;
+use ottla_protocol::wire::Text;
+use ottla_security::sasl::scram::Hash;
+
+use crate::api::RequestContext;
 
 pub async fn handle(
     ctx: RequestContext,

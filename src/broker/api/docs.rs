@@ -2,8 +2,9 @@
 
 use std::fmt::Write;
 
+use ottla_protocol::api::ApiKey;
+
 use super::table::{APIS, Api, Class, Listeners};
-use crate::protocol::api::ApiKey;
 
 const HEAD: &str = "\
 # APIs

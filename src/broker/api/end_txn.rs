@@ -3,17 +3,18 @@
 //!    2  a fenced producer has an error of its own
 //!    5  the response has the producer epoch for the next transaction (KIP-890)
 
+use ottla_base::types::{ProducerId, ProducerIdAndEpoch};
+use ottla_coordinator::transaction::end::EndTransaction;
+use ottla_coordinator::transaction::state::EPOCHS_RAISED_SINCE;
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::end_txn_request::EndTxnRequest;
+use ottla_protocol::messages::end_txn_response::EndTxnResponse;
+use ottla_security::acl::Operation;
+
 use crate::api::RequestContext;
 use crate::api::error::versions;
-use crate::coordinator::transaction::end::EndTransaction;
-use crate::coordinator::transaction::state::EPOCHS_RAISED_SINCE;
-use crate::metadata::authorizer::Access;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::end_txn_request::EndTxnRequest;
-use crate::protocol::messages::end_txn_response::EndTxnResponse;
-use crate::security::acl::Operation;
-use crate::types::{ProducerId, ProducerIdAndEpoch};
 
 const EPOCH_SINCE: i16 = 5;
 

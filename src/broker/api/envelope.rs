@@ -5,14 +5,14 @@
 
 use std::sync::Arc;
 
-use crate::api::table;
-use crate::api::{ReceivedRequest, RequestContext, RequestError, Response, Stage};
-use crate::client::envelope::{Caller, LENGTH_BYTES};
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::frame::RequestFrame;
-use crate::protocol::messages::envelope_request::EnvelopeRequest;
-use crate::protocol::messages::envelope_response::EnvelopeResponse;
+use ottla_client::client::envelope::{Caller, LENGTH_BYTES};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::frame::RequestFrame;
+use ottla_protocol::messages::envelope_request::EnvelopeRequest;
+use ottla_protocol::messages::envelope_response::EnvelopeResponse;
+
+use crate::api::{ReceivedRequest, RequestContext, RequestError, Response, Stage, table};
 
 /// What brokers forward. Nothing else may be sent in the name of another principal.
 const FORWARDED: &[ApiKey] = &[

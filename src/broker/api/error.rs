@@ -4,32 +4,32 @@
 //! codes by themselves. `versions` replaces the codes that the version of a request does not know.
 
 use bytes::Bytes;
+use ottla_base::types::Offset;
+use ottla_coordinator::delivery::acknowledgement::AcknowledgeError;
+use ottla_coordinator::driver::CoordinatorError;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::produce_response::BatchIndexAndErrorMessage;
+use ottla_protocol::mirror;
+use ottla_protocol::records::batch::BatchHeader;
+use ottla_protocol::records::validate::ValidationError;
+use ottla_protocol::wire::Text;
+use ottla_storage::log::append::AppendError;
+use ottla_storage::log::producer_state::ProducerError;
+use ottla_storage::partition::Unavailable;
+use ottla_storage::partition::fetch::FetchError;
+use ottla_storage::partition::list_offsets::ListOffsetsError;
+use ottla_storage::partition::maintenance::DeleteRecordsError;
+use ottla_storage::partition::mirror::MirrorError;
+use ottla_storage::partition::produce::ProduceError;
+use ottla_storage::partition::replica::LeadershipError;
+use ottla_storage::storage::NotHosted;
 
 use crate::broker::fetch_sessions::SessionError;
 use crate::broker::telemetry::TelemetryError;
-use crate::coordinator::driver::CoordinatorError;
-use crate::delivery::acknowledgement::AcknowledgeError;
-use crate::log::append::AppendError;
-use crate::log::producer_state::ProducerError;
-use crate::partition::Unavailable;
-use crate::partition::fetch::FetchError;
-use crate::partition::list_offsets::ListOffsetsError;
-use crate::partition::maintenance::DeleteRecordsError;
-use crate::partition::mirror::MirrorError;
-use crate::partition::produce::ProduceError;
-use crate::partition::replica::LeadershipError;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::produce_response::BatchIndexAndErrorMessage;
-use crate::protocol::mirror;
-use crate::protocol::records::batch::BatchHeader;
-use crate::protocol::records::validate::ValidationError;
-use crate::protocol::wire::Text;
 use crate::queues::share_partitions::Inactive;
 use crate::queues::share_partitions::read::ShareReadError;
 use crate::queues::share_sessions::ShareSessionError;
-use crate::storage::NotHosted;
 use crate::to_code::ToCode;
-use crate::types::Offset;
 
 pub mod versions;
 

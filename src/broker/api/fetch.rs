@@ -13,31 +13,31 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use self::read::limits::FetchLimits;
-use self::read::{PartitionRead, ReadOutcome, read_partitions};
-use super::clients::{TopicError, is_refusal};
-use super::error;
-use super::{FileSlice, ReceivedRequest, RequestContext, Response, ResponseEncoder, Stage};
-use crate::api::meter;
-use crate::broker::fetch_sessions::{FetchSession, PartitionKey, SessionError, TopicKey};
-use crate::broker::suspended_fetches::UnansweredFetch;
-use crate::config::listener::ListenerRole;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::metadata::image::MetadataImage;
-use crate::peers::meters::Traffic;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::fetch_request::FetchRequest;
-use crate::protocol::messages::fetch_response::{
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::{NodeId, TopicId};
+use ottla_config::config::listener::ListenerRole;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::fetch_request::FetchRequest;
+use ottla_protocol::messages::fetch_response::{
     self, EpochEndOffset, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint,
     PartitionData,
 };
-use crate::protocol::wire::{Records, Text};
+use ottla_protocol::wire::{Records, Text};
+use ottla_security::acl::Operation;
+
+use self::read::limits::FetchLimits;
+use self::read::{PartitionRead, ReadOutcome, read_partitions};
+use super::clients::{TopicError, is_refusal};
+use super::{FileSlice, ReceivedRequest, RequestContext, Response, ResponseEncoder, Stage, error};
+use crate::api::meter;
+use crate::broker::fetch_sessions::{FetchSession, PartitionKey, SessionError, TopicKey};
+use crate::broker::suspended_fetches::UnansweredFetch;
+use crate::peers::meters::Traffic;
 use crate::replication::replica_fetchers::ACCEPTS_DURABLE_ENDS;
-use crate::security::acl::Operation;
 use crate::to_code::ToCode;
-use crate::types::{NodeId, TopicId};
 
 mod read;
 

@@ -2,10 +2,11 @@
 //!
 //!    1  directory ids, and where the leader listens
 
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::messages::fetch_snapshot_request::FetchSnapshotRequest;
+
 use super::refusals::Refusable;
 use super::{FileSlice, ReceivedRequest, Response, Stage};
-use crate::protocol::api::ApiKey;
-use crate::protocol::messages::fetch_snapshot_request::FetchSnapshotRequest;
 
 pub(super) fn handle(request: ReceivedRequest) -> Stage {
     Stage::Submitted(Box::pin(respond(request)))

@@ -6,17 +6,17 @@
 //!
 //! The first request creates the internal topic of its kind.
 
+use ottla_coordinator::runtime::partition_of;
+use ottla_coordinator::share::{self, ShareKey};
+use ottla_coordinator::{group, transaction};
+use ottla_metadata::authorizer::{Access, refusal_message};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::find_coordinator_request::FindCoordinatorRequest;
+use ottla_protocol::messages::find_coordinator_response::{Coordinator, FindCoordinatorResponse};
+use ottla_protocol::wire::Text;
+use ottla_security::acl::Operation;
+
 use crate::api::RequestContext;
-use crate::coordinator::group;
-use crate::coordinator::runtime::partition_of;
-use crate::coordinator::share::{self, ShareKey};
-use crate::coordinator::transaction;
-use crate::metadata::authorizer::{Access, refusal_message};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::find_coordinator_request::FindCoordinatorRequest;
-use crate::protocol::messages::find_coordinator_response::{Coordinator, FindCoordinatorResponse};
-use crate::protocol::wire::Text;
-use crate::security::acl::Operation;
 
 const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;

@@ -1,16 +1,17 @@
 //! GetTelemetrySubscriptions (key 71), version 0: which of its metrics a client should push, and how often
 //! (KIP-714). A client that has no instance id yet gets one.
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::Uuid;
+use ottla_protocol::messages::get_telemetry_subscriptions_request::GetTelemetrySubscriptionsRequest;
+use ottla_protocol::messages::get_telemetry_subscriptions_response::GetTelemetrySubscriptionsResponse;
+use ottla_protocol::records::compression::Codec;
+use ottla_protocol::wire::Text;
+
 use super::RequestContext;
 use crate::broker::telemetry::subscriptions::TelemetryClient;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::protocol::messages::get_telemetry_subscriptions_request::GetTelemetrySubscriptionsRequest;
-use crate::protocol::messages::get_telemetry_subscriptions_response::GetTelemetrySubscriptionsResponse;
-use crate::protocol::records::compression::Codec;
-use crate::protocol::wire::Text;
 use crate::to_code::ToCode;
-use crate::types::Uuid;
 
 /// A client takes the first one that it has.
 const CODECS: [Codec; 4] = [Codec::Zstd, Codec::Lz4, Codec::Gzip, Codec::Snappy];

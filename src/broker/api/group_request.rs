@@ -1,12 +1,13 @@
 //! What the requests of consumer, share and streams groups have in common.
 
+use ottla_coordinator::group::GroupError;
+use ottla_coordinator::group::assigned::membership::HeartbeatClient;
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::Operation;
+
 use crate::api::RequestContext;
-use crate::coordinator::group::GroupError;
-use crate::coordinator::group::assigned::membership::HeartbeatClient;
-use crate::metadata::authorizer::Access;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::wire::Text;
-use crate::security::acl::Operation;
 
 /// The two fields of a response, for one of its topics or partitions.
 pub(super) fn item_fields(error: Option<ErrorCode>) -> (i16, Option<Text>) {

@@ -3,15 +3,16 @@
 //!
 //!    3  static members
 
+use ottla_coordinator::driver::CoordinatorError;
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::heartbeat_request::HeartbeatRequest;
+use ottla_protocol::messages::heartbeat_response::HeartbeatResponse;
+use ottla_security::acl::Operation;
+
 use crate::api::RequestContext;
 use crate::api::error::versions;
-use crate::coordinator::driver::CoordinatorError;
-use crate::metadata::authorizer::Access;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::heartbeat_request::HeartbeatRequest;
-use crate::protocol::messages::heartbeat_response::HeartbeatResponse;
-use crate::security::acl::Operation;
 
 pub async fn handle(
     ctx: RequestContext,

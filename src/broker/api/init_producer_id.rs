@@ -4,17 +4,18 @@
 //!    3  a producer may send its id and epoch to get the next epoch (KIP-360)
 //!    4  a fenced producer has an error of its own
 
+use ottla_base::env::Env;
+use ottla_base::types::{ProducerId, ProducerIdAndEpoch};
+use ottla_coordinator::transaction::init::InitProducer;
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::init_producer_id_request::InitProducerIdRequest;
+use ottla_protocol::messages::init_producer_id_response::InitProducerIdResponse;
+use ottla_security::acl::Operation;
+
 use crate::api::RequestContext;
 use crate::api::error::versions;
-use crate::coordinator::transaction::init::InitProducer;
-use crate::env::Env;
-use crate::metadata::authorizer::Access;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::init_producer_id_request::InitProducerIdRequest;
-use crate::protocol::messages::init_producer_id_response::InitProducerIdResponse;
-use crate::security::acl::Operation;
-use crate::types::{ProducerId, ProducerIdAndEpoch};
 
 const NONE: i64 = -1;
 

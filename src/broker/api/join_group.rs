@@ -8,19 +8,20 @@
 //!
 //! The response is sent when all members have joined.
 
+use ottla_base::env::Env;
+use ottla_base::types::Uuid;
+use ottla_coordinator::group::join::Joiner;
+use ottla_coordinator::group::{GroupConfig, GroupResponse};
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::join_group_request::JoinGroupRequest;
+use ottla_protocol::messages::join_group_response::JoinGroupResponse;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::Operation;
+
 use crate::api::RequestContext;
 use crate::api::error::versions;
-use crate::coordinator::group::join::Joiner;
-use crate::coordinator::group::{GroupConfig, GroupResponse};
-use crate::env::Env;
-use crate::metadata::authorizer::Access;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::join_group_request::JoinGroupRequest;
-use crate::protocol::messages::join_group_response::JoinGroupResponse;
-use crate::protocol::wire::Text;
-use crate::security::acl::Operation;
-use crate::types::Uuid;
 
 const NULL_PROTOCOL_SINCE: i16 = 7;
 

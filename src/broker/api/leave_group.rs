@@ -2,12 +2,13 @@
 //!
 //!    3  several at once, static ones by their instance
 
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::leave_group_request::{LeaveGroupRequest, MemberIdentity};
+use ottla_protocol::messages::leave_group_response::LeaveGroupResponse;
+use ottla_security::acl::Operation;
+
 use crate::api::RequestContext;
-use crate::metadata::authorizer::Access;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::leave_group_request::{LeaveGroupRequest, MemberIdentity};
-use crate::protocol::messages::leave_group_response::LeaveGroupResponse;
-use crate::security::acl::Operation;
 
 const SEVERAL_SINCE: i16 = 3;
 

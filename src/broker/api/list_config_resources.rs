@@ -6,15 +6,14 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
+use ottla_base::types::cold::ColdCollect;
+use ottla_metadata::image::ConfigResource;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::list_config_resources_request::ListConfigResourcesRequest;
+use ottla_protocol::messages::list_config_resources_response::{self, ListConfigResourcesResponse};
+use ottla_protocol::wire::Text;
+
 use crate::api::RequestContext;
-use crate::metadata::image::ConfigResource;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::list_config_resources_request::ListConfigResourcesRequest;
-use crate::protocol::messages::list_config_resources_response::{
-    self, ListConfigResourcesResponse,
-};
-use crate::protocol::wire::Text;
-use crate::types::cold::ColdCollect;
 
 const ALL: [i8; 5] = [
     ConfigResource::TOPIC,

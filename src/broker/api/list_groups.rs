@@ -3,13 +3,14 @@
 //!    4  the client may filter by state
 //!    5  the client may filter by type
 
+use ottla_coordinator::driver::CoordinatorError;
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::list_groups_request::ListGroupsRequest;
+use ottla_protocol::messages::list_groups_response::ListGroupsResponse;
+use ottla_security::acl::{Operation, ResourceType};
+
 use crate::api::RequestContext;
-use crate::coordinator::driver::CoordinatorError;
-use crate::metadata::authorizer::Access;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::list_groups_request::ListGroupsRequest;
-use crate::protocol::messages::list_groups_response::ListGroupsResponse;
-use crate::security::acl::{Operation, ResourceType};
 
 pub async fn handle(
     ctx: RequestContext,

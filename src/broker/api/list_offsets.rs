@@ -12,25 +12,26 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::admin::groups::lag::beginnings::Reader;
-use crate::api::RequestContext;
-use crate::api::error::versions;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::metadata::authorizer::Access;
-use crate::metadata::image::MetadataImage;
-use crate::partition::list_offsets::{ListOffsetsParams, ListedOffset};
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsRequest};
-use crate::protocol::messages::list_offsets_response::{
+use ottla_admin::groups::lag::beginnings::Reader;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::client_key::ClientKey;
+use ottla_base::types::{Instant, LeaderEpoch};
+use ottla_metadata::authorizer::Access;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsRequest};
+use ottla_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse,
 };
-use crate::protocol::wire::Text;
-use crate::security::acl::Operation;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::Operation;
+use ottla_storage::partition::list_offsets::{ListOffsetsParams, ListedOffset};
+
+use crate::api::RequestContext;
+use crate::api::error::versions;
 use crate::to_code::ToCode;
-use crate::types::client_key::ClientKey;
-use crate::types::{Instant, LeaderEpoch};
 
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;

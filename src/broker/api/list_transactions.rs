@@ -3,18 +3,19 @@
 //!    1  the client may filter by duration
 //!    2  the client may filter by a pattern for the id
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::ProducerId;
+use ottla_coordinator::driver::CoordinatorError;
+use ottla_coordinator::transaction::admin::Filter;
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::list_transactions_request::ListTransactionsRequest;
+use ottla_protocol::messages::list_transactions_response::ListTransactionsResponse;
+use ottla_security::acl::{Operation, ResourceType};
+use ottla_security::pattern::compile_whole;
+
 use crate::api::RequestContext;
-use crate::coordinator::driver::CoordinatorError;
-use crate::coordinator::transaction::admin::Filter;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::metadata::authorizer::Access;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::list_transactions_request::ListTransactionsRequest;
-use crate::protocol::messages::list_transactions_response::ListTransactionsResponse;
-use crate::security::acl::{Operation, ResourceType};
-use crate::security::pattern::compile_whole;
-use crate::types::ProducerId;
 
 const PROGRAM_BYTES_MAX: usize = 4 << 20;
 

@@ -9,26 +9,27 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use crate::admin::visibility::ANY_TOPIC;
+use ottla_admin::visibility::ANY_TOPIC;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::TopicId;
+use ottla_controller::controller::topics::check_name;
+use ottla_metadata::authorizer::Access;
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::topic::{PartitionRegistration, Topic};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
+use ottla_protocol::messages::metadata_response::{
+    MetadataResponse, MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
+};
+use ottla_protocol::wire::Text;
+use ottla_security::acl::{Operation, ResourceType};
+
 use crate::api::RequestContext;
 use crate::api::authorization::TopicRef;
 use crate::api::clients::TopicError;
 use crate::api::error::versions;
-use crate::controller::topics::check_name;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::metadata::authorizer::Access;
-use crate::metadata::image::MetadataImage;
-use crate::metadata::topic::{PartitionRegistration, Topic};
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
-use crate::protocol::messages::metadata_response::{
-    MetadataResponse, MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
-};
-use crate::protocol::wire::Text;
-use crate::security::acl::{Operation, ResourceType};
-use crate::types::TopicId;
 
 pub async fn handle(
     ctx: RequestContext,

@@ -10,23 +10,24 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::erased::clock::DynClock;
+use ottla_base::types::Instant;
+use ottla_config::config::listener::ListenerRole;
+use ottla_metadata::quotas::QuotaKind;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::fetch_request::FetchRequest;
+use ottla_protocol::mirror;
+use ottla_protocol::wire::{Message, Text};
+use ottla_security::acl::Operation;
+
 use super::{
     ClientInfo, FileSlice, ReceivedRequest, RequestContext, Response, ResponseEncoder, Stage, table,
 };
 use crate::broker::client_throttle::{Client, ClientThrottle, FetchAllowance};
-use crate::config::listener::ListenerRole;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
-use crate::env::erased::clock::DynClock;
-use crate::metadata::quotas::QuotaKind;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::fetch_request::FetchRequest;
-use crate::protocol::mirror;
-use crate::protocol::wire::{Message, Text};
-use crate::security::acl::Operation;
-use crate::types::Instant;
 
 /// Reading a request from its socket and writing the response are not measured. They count as this much.
 const SOCKET_TIME: Duration = Duration::from_micros(25);

@@ -9,27 +9,28 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::env::clock::Clock;
+use ottla_base::env::{Env, probe};
+use ottla_base::types::Instant;
+use ottla_metadata::authorizer::Access;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::mirror::{
+    AppendCall, AppendReply, NO_MIRROR, OFFSETS_MAX, OTHER_SOURCE, PartitionAppend,
+};
+use ottla_protocol::records::batch::Batch;
+use ottla_security::acl::Operation;
+use ottla_storage::partition::Partition;
+use ottla_storage::partition::mirror::MirroredBatch;
+use ottla_storage::partition::produce::{Acks, Appended};
+use ottla_storage::partition::waiters::WaiterId;
+
 use crate::api::authorization::TopicRef;
 use crate::api::private_table::PrivateCall;
 use crate::api::{RequestContext, Response, Stage};
-use crate::env::clock::Clock;
-use crate::env::{Env, probe};
-use crate::metadata::authorizer::Access;
-use crate::metadata::image::MetadataImage;
-use crate::partition::Partition;
-use crate::partition::mirror::MirroredBatch;
-use crate::partition::produce::{Acks, Appended};
-use crate::partition::waiters::WaiterId;
 use crate::peers::meters::Traffic;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::mirror::{
-    AppendCall, AppendReply, NO_MIRROR, OFFSETS_MAX, OTHER_SOURCE, PartitionAppend,
-};
-use crate::protocol::records::batch::Batch;
-use crate::security::acl::Operation;
 use crate::to_code::ToCode;
-use crate::types::Instant;
 
 /// A call may have ten thousands of tiny batches. Other connections get the thread after so many.
 const BATCHES_PER_TURN: usize = 128;

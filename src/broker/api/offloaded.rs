@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 
-use crate::env::Env;
-use crate::env::erased::DynEnv;
+use ottla_base::env::Env;
+use ottla_base::env::erased::DynEnv;
 
 /// Records whether the handler was woken, because its task is also woken for other reasons.
 struct Woken {

@@ -7,19 +7,20 @@
 //!    9  a group that is not there has an error of its own
 //!   10  topics named by id
 
+use ottla_coordinator::runtime::InTransaction;
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::offset_commit_request::OffsetCommitRequest;
+use ottla_protocol::messages::offset_commit_response::{
+    OffsetCommitResponse, OffsetCommitResponsePartition, OffsetCommitResponseTopic,
+};
+use ottla_protocol::wire::Text;
+use ottla_security::acl::Operation;
+
 use crate::api::RequestContext;
 use crate::api::authorization::TopicRef;
 use crate::api::error::versions;
-use crate::coordinator::runtime::InTransaction;
-use crate::metadata::authorizer::Access;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::offset_commit_request::OffsetCommitRequest;
-use crate::protocol::messages::offset_commit_response::{
-    OffsetCommitResponse, OffsetCommitResponsePartition, OffsetCommitResponseTopic,
-};
-use crate::protocol::wire::Text;
-use crate::security::acl::Operation;
 
 const IDS_SINCE: i16 = 10;
 

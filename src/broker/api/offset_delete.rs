@@ -1,15 +1,16 @@
 //! OffsetDelete (key 47), version 0: deletes offsets of topics that a group does not read.
 
-use crate::api::RequestContext;
-use crate::api::authorization::TopicRef;
-use crate::metadata::authorizer::Access;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::offset_delete_request::OffsetDeleteRequest;
-use crate::protocol::messages::offset_delete_response::{
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::offset_delete_request::OffsetDeleteRequest;
+use ottla_protocol::messages::offset_delete_response::{
     OffsetDeleteResponse, OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
 };
-use crate::protocol::wire::Text;
-use crate::security::acl::Operation;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::Operation;
+
+use crate::api::RequestContext;
+use crate::api::authorization::TopicRef;
 
 pub async fn handle(
     ctx: RequestContext,

@@ -11,26 +11,27 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::authorization::TopicRef;
-use crate::api::{RequestContext, error};
-use crate::coordinator::driver::CoordinatorError;
-use crate::coordinator::group::offsets::CommittedOffset;
-use crate::coordinator::group::uncommitted::VisibleOffsets;
-use crate::coordinator::group::{Groups, record};
-use crate::coordinator::runtime::WriteError;
-use crate::metadata::authorizer::Access;
-use crate::metadata::image::MetadataImage;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::offset_fetch_request::{
+use ottla_base::types::Offset;
+use ottla_coordinator::driver::CoordinatorError;
+use ottla_coordinator::group::offsets::CommittedOffset;
+use ottla_coordinator::group::uncommitted::VisibleOffsets;
+use ottla_coordinator::group::{Groups, record};
+use ottla_coordinator::runtime::WriteError;
+use ottla_metadata::authorizer::Access;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::offset_fetch_request::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics,
 };
-use crate::protocol::messages::offset_fetch_response::{
+use ottla_protocol::messages::offset_fetch_response::{
     OffsetFetchResponse, OffsetFetchResponseGroup, OffsetFetchResponsePartition,
     OffsetFetchResponsePartitions, OffsetFetchResponseTopic, OffsetFetchResponseTopics,
 };
-use crate::protocol::wire::Text;
-use crate::security::acl::Operation;
-use crate::types::Offset;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::Operation;
+
+use crate::api::authorization::TopicRef;
+use crate::api::{RequestContext, error};
 
 const ERROR_SINCE: i16 = 2;
 const GROUPS_SINCE: i16 = 8;
@@ -242,8 +243,8 @@ fn hide_denied(
 
 /// Whether the offset was committed for this topic, and not for an earlier one of the same name. Old
 /// records have no topic id, and are accepted.
-fn is_of(committed: &CommittedOffset, topic: crate::types::TopicId) -> bool {
-    committed.topic_id == topic || committed.topic_id == crate::types::TopicId::ZERO
+fn is_of(committed: &CommittedOffset, topic: ottla_base::types::TopicId) -> bool {
+    committed.topic_id == topic || committed.topic_id == ottla_base::types::TopicId::ZERO
 }
 
 fn partition(

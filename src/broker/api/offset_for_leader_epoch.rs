@@ -1,20 +1,21 @@
 //! OffsetForLeaderEpoch (key 23), versions 2 to 4: the end offset of a leader epoch. A consumer finds out
 //! with it whether its records were truncated.
 
-use crate::api::RequestContext;
-use crate::metadata::authorizer::Access;
-use crate::metadata::image::MetadataImage;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::offset_for_leader_epoch_request::{
+use ottla_base::types::LeaderEpoch;
+use ottla_metadata::authorizer::Access;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderEpochRequest, OffsetForLeaderPartition,
 };
-use crate::protocol::messages::offset_for_leader_epoch_response::{
+use ottla_protocol::messages::offset_for_leader_epoch_response::{
     EpochEndOffset, OffsetForLeaderEpochResponse, OffsetForLeaderTopicResult,
 };
-use crate::protocol::wire::Text;
-use crate::security::acl::Operation;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::Operation;
+
+use crate::api::RequestContext;
 use crate::to_code::ToCode;
-use crate::types::LeaderEpoch;
 
 pub async fn handle(
     ctx: RequestContext,

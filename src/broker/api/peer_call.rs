@@ -1,14 +1,14 @@
 //! Serves the calls of `peers/peer_call`.
 
 use bytes::Bytes;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_protocol::error::ErrorCode;
+use ottla_storage::partition::leader::FollowerAck;
 
 use crate::api::private_table::PrivateCall;
 use crate::api::{RequestContext, Response, Stage};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::partition::leader::FollowerAck;
 use crate::peers::peer_call::{DurableEnd, DurableEnds, PeerCall, PeerReply};
-use crate::protocol::error::ErrorCode;
 
 pub(super) fn handle(call: PrivateCall) -> Stage {
     match postcard::from_bytes(&call.body) {

@@ -8,22 +8,24 @@
 //! and tools of different releases call each other, so a mark keeps its bytes and their meaning.
 
 use bytes::Bytes;
+use ottla_admin::clients::report::CLIENTS_MARK;
+use ottla_client::client::store::BACKUP_NOW;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::frame::RequestFrame;
+use ottla_protocol::messages::envelope_request::EnvelopeRequest;
+use ottla_protocol::messages::envelope_response::EnvelopeResponse;
+use ottla_protocol::mirror::MIRROR_MARK;
+use ottla_protocol::queue::IN_FLIGHT_MARK;
+use ottla_schema::schema::rest::SCHEMAS_MARK;
+use ottla_security::acl::Operation;
 
 use super::table::Listeners;
-use super::{ReceivedRequest, RequestContext, RequestError, Response, ResponseEncoder, Stage};
-use super::{clients, console, mirror, object_store, peer_call, schemas, share_in_flight};
-use crate::admin::clients::report::CLIENTS_MARK;
-use crate::client::store::BACKUP_NOW;
+use super::{
+    ReceivedRequest, RequestContext, RequestError, Response, ResponseEncoder, Stage, clients,
+    console, mirror, object_store, peer_call, schemas, share_in_flight,
+};
 use crate::peers::peer_call::PEER_MARK;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::frame::RequestFrame;
-use crate::protocol::messages::envelope_request::EnvelopeRequest;
-use crate::protocol::messages::envelope_response::EnvelopeResponse;
-use crate::protocol::mirror::MIRROR_MARK;
-use crate::protocol::queue::IN_FLIGHT_MARK;
-use crate::schema::rest::SCHEMAS_MARK;
-use crate::security::acl::Operation;
 
 /// One row of the table.
 pub struct Protocol {

@@ -22,41 +22,40 @@ use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::{Env, probe};
+use ottla_base::types::{Instant, ProducerId, ProducerIdAndEpoch, TopicId};
+use ottla_config::config::schemas::SchemaRules;
+use ottla_coordinator::transaction::TopicPartitions;
+use ottla_coordinator::transaction::partitions::AddPartitions;
+use ottla_coordinator::transaction::state::EPOCHS_RAISED_SINCE;
+use ottla_metadata::authorizer::Access;
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::topic::Topic;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::produce_request::{
+    PartitionProduceData, ProduceRequest, TopicProduceData,
+};
+use ottla_protocol::messages::produce_response::{
+    LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, ProduceResponse, TopicProduceResponse,
+};
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::wire::{Records, Text};
+use ottla_security::acl::Operation;
+use ottla_storage::partition::Partition;
+use ottla_storage::partition::produce::{Acks, AppendOutcome, AppendTerms, Appended, ProduceError};
+use ottla_storage::partition::validation::Validation;
+use ottla_storage::partition::verification::Verification;
+use ottla_storage::partition::waiters::WaiterId;
 
 use self::decompression::InlineStep;
 use self::refusals::Sequences;
 use super::authorization::TopicRef;
 use super::error::{self, ProduceFailure, versions};
 use super::{ReceivedRequest, RequestContext, RequestError, Response, ResponseEncoder, Stage};
-use crate::config::schemas::SchemaRules;
 use crate::coordination::transactions::Join;
-use crate::coordinator::transaction::TopicPartitions;
-use crate::coordinator::transaction::partitions::AddPartitions;
-use crate::coordinator::transaction::state::EPOCHS_RAISED_SINCE;
-use crate::env::clock::Clock;
-use crate::env::{Env, probe};
-use crate::metadata::authorizer::Access;
-use crate::metadata::image::MetadataImage;
-use crate::metadata::topic::Topic;
-use crate::partition::Partition;
-use crate::partition::produce::{Acks, AppendOutcome, AppendTerms, Appended, ProduceError};
-use crate::partition::validation::Validation;
-use crate::partition::verification::Verification;
-use crate::partition::waiters::WaiterId;
 use crate::peers::meters::{Meters, TopicTraffic, Traffic};
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::produce_request::{
-    PartitionProduceData, ProduceRequest, TopicProduceData,
-};
-use crate::protocol::messages::produce_response::{
-    LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, ProduceResponse, TopicProduceResponse,
-};
-use crate::protocol::records::batch::Batch;
-use crate::protocol::wire::{Records, Text};
-use crate::security::acl::Operation;
-use crate::types::TopicId;
-use crate::types::{Instant, ProducerId, ProducerIdAndEpoch};
 
 mod client_record;
 mod decompression;

@@ -1,12 +1,13 @@
 //! PushTelemetry (key 72), version 0: the metrics of a client, in the format of OpenTelemetry (KIP-714).
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::push_telemetry_request::PushTelemetryRequest;
+use ottla_protocol::messages::push_telemetry_response::PushTelemetryResponse;
+
 use super::{RequestContext, get_telemetry_subscriptions};
 use crate::broker::telemetry::Push;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::push_telemetry_request::PushTelemetryRequest;
-use crate::protocol::messages::push_telemetry_response::PushTelemetryResponse;
 use crate::to_code::ToCode;
 
 pub async fn handle(ctx: RequestContext, request: PushTelemetryRequest) -> PushTelemetryResponse {

@@ -1,10 +1,11 @@
 //! The responses to requests that are refused as a whole, before their handlers see them.
 
+use ottla_metadata::authorizer::refusal_message;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages as m;
+use ottla_protocol::wire::{Request, Text};
+
 use crate::api::{alter_replica_log_dirs, describe_client_quotas, write_txn_markers};
-use crate::metadata::authorizer::refusal_message;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages as m;
-use crate::protocol::wire::{Request, Text};
 
 /// A request whose row in the table has the rule `whole`.
 pub(super) trait Refusable: Request {

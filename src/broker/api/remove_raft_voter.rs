@@ -2,10 +2,11 @@
 //!
 //! The leader of the quorum decides. A broker sends the request on to it.
 
+use ottla_config::config::listener::ListenerRole;
+use ottla_protocol::messages::remove_raft_voter_request::RemoveRaftVoterRequest;
+use ottla_protocol::messages::remove_raft_voter_response::RemoveRaftVoterResponse;
+
 use crate::api::RequestContext;
-use crate::config::listener::ListenerRole;
-use crate::protocol::messages::remove_raft_voter_request::RemoveRaftVoterRequest;
-use crate::protocol::messages::remove_raft_voter_response::RemoveRaftVoterResponse;
 
 pub async fn handle(
     ctx: RequestContext,

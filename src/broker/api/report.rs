@@ -5,26 +5,27 @@ use std::ops::Bound;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::admin::health::is_under_replicated;
-use crate::admin::health::replicas::SparseTopic;
-use crate::admin::health::trouble::{HiddenFaults, Kind, REPORT_KEY, Replication, Report, Trouble};
-use crate::admin::words::examples;
-use crate::api::RequestContext;
-use crate::broker::{Broker, trouble};
-use crate::config::replicas::MIN_ISR;
-use crate::config::{durability, second_cluster};
-use crate::controller::replication_factor::{self, FewReplicas};
-use crate::env::Env;
-use crate::env::disk::Disk;
-use crate::metadata::authorizer::Access;
-use crate::metadata::image::ConfigResource;
-use crate::protocol::messages::describe_configs_response::{
+use ottla_admin::health::is_under_replicated;
+use ottla_admin::health::replicas::SparseTopic;
+use ottla_admin::health::trouble::{HiddenFaults, Kind, REPORT_KEY, Replication, Report, Trouble};
+use ottla_admin::words::examples;
+use ottla_base::env::Env;
+use ottla_base::env::disk::Disk;
+use ottla_base::types::address::format_address;
+use ottla_base::types::{NodeId, shell};
+use ottla_config::config::replicas::MIN_ISR;
+use ottla_config::config::{durability, second_cluster};
+use ottla_controller::controller::replication_factor::{self, FewReplicas};
+use ottla_metadata::authorizer::Access;
+use ottla_metadata::image::ConfigResource;
+use ottla_protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsResponse, DescribeConfigsResult,
 };
-use crate::protocol::wire::Text;
-use crate::security::acl::Operation;
-use crate::types::address::format_address;
-use crate::types::{NodeId, shell};
+use ottla_protocol::wire::Text;
+use ottla_security::acl::Operation;
+
+use crate::api::RequestContext;
+use crate::broker::{Broker, trouble};
 
 const HIDDEN: &str = "(hidden without DescribeConfigs on the cluster)";
 

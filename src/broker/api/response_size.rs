@@ -5,14 +5,14 @@
 //! for a turn. But a request of a few bytes can also ask for a whole cluster or a whole group.
 
 use bytes::Bytes;
+use ottla_base::types::TopicId;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::frame::RequestFrame;
+use ottla_protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
+use ottla_protocol::messages::offset_fetch_request::OffsetFetchRequest;
 
 use crate::broker::Broker;
-use crate::metadata::image::MetadataImage;
-use crate::protocol::api::ApiKey;
-use crate::protocol::frame::RequestFrame;
-use crate::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
-use crate::protocol::messages::offset_fetch_request::OffsetFetchRequest;
-use crate::types::TopicId;
 
 /// What a partition with three replicas takes in a Metadata response, and a topic with a usual name.
 const PARTITION_BYTES: usize = 48;

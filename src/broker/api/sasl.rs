@@ -1,18 +1,19 @@
 //! SaslHandshake (key 17) and SaslAuthenticate (key 36) where no login is due: after one, or on a listener without
 //! SASL. The connection stays open. `server/login` serves them while a peer logs in.
 
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::frame::RequestFrame;
+use ottla_protocol::messages::api_versions_response::ApiVersionsResponse;
+use ottla_protocol::messages::metadata_request::MetadataRequest;
+use ottla_protocol::messages::metadata_response::{MetadataResponse, MetadataResponseTopic};
+use ottla_protocol::messages::sasl_authenticate_request::SaslAuthenticateRequest;
+use ottla_protocol::messages::sasl_authenticate_response::SaslAuthenticateResponse;
+use ottla_protocol::messages::sasl_handshake_request::SaslHandshakeRequest;
+use ottla_protocol::messages::sasl_handshake_response::SaslHandshakeResponse;
+use ottla_protocol::wire::Text;
+
 use crate::api::{EncodedResponse, RequestContext, Response, ResponseEncoder};
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::frame::RequestFrame;
-use crate::protocol::messages::api_versions_response::ApiVersionsResponse;
-use crate::protocol::messages::metadata_request::MetadataRequest;
-use crate::protocol::messages::metadata_response::{MetadataResponse, MetadataResponseTopic};
-use crate::protocol::messages::sasl_authenticate_request::SaslAuthenticateRequest;
-use crate::protocol::messages::sasl_authenticate_response::SaslAuthenticateResponse;
-use crate::protocol::messages::sasl_handshake_request::SaslHandshakeRequest;
-use crate::protocol::messages::sasl_handshake_response::SaslHandshakeResponse;
-use crate::protocol::wire::Text;
 
 /// The response to a request that comes between a handshake and the end of its login, for the APIs that clients send
 /// by mistake there.

@@ -1,12 +1,12 @@
 //! The schema registry on a Kafka connection, for the command line. A call has the rights of the connection.
 
 use bytes::Bytes;
+use ottla_protocol::error::ErrorCode;
+use ottla_schema::schema::rest::Call;
 
 use crate::api::private_table::PrivateCall;
 use crate::api::{RequestContext, Stage};
 use crate::coordination::schemas::User;
-use crate::protocol::error::ErrorCode;
-use crate::schema::rest::Call;
 
 /// As on the registry's own listener.
 const CALL_BYTES_MAX: usize = 2 << 20;

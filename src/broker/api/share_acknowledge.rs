@@ -7,19 +7,20 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::api::RequestContext;
-use crate::api::share_member::{Acknowledgements, Failure, ShareMember};
-use crate::delivery::acknowledgement::Acknowledgement;
-use crate::metadata::authorizer::Access;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::share_acknowledge_request::ShareAcknowledgeRequest;
-use crate::protocol::messages::share_acknowledge_response::{
+use ottla_base::types::TopicIdPartition;
+use ottla_coordinator::delivery::acknowledgement::Acknowledgement;
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::share_acknowledge_request::ShareAcknowledgeRequest;
+use ottla_protocol::messages::share_acknowledge_response::{
     LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareAcknowledgeResponse,
     ShareAcknowledgeTopicResponse,
 };
+
+use crate::api::RequestContext;
+use crate::api::share_member::{Acknowledgements, Failure, ShareMember};
 use crate::queues::share_sessions::CLOSE;
 use crate::to_code::ToCode;
-use crate::types::TopicIdPartition;
 
 pub async fn handle(
     ctx: RequestContext,

@@ -8,26 +8,27 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::api::share_member::{Acknowledgements, Failure, ShareMember};
-use crate::api::{FileSlice, ReceivedRequest, RequestContext, Response, Stage};
-use crate::delivery::acknowledgement::Acknowledgement;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::counter::Counter;
-use crate::peers::meters::Traffic;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::share_fetch_request::ShareFetchRequest;
-use crate::protocol::messages::share_fetch_response::{
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::counter::Counter;
+use ottla_base::types::{Offset, TopicIdPartition};
+use ottla_coordinator::delivery::acknowledgement::Acknowledgement;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::share_fetch_request::ShareFetchRequest;
+use ottla_protocol::messages::share_fetch_response::{
     AcquiredRecords, LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareFetchResponse,
     ShareFetchableTopicResponse,
 };
-use crate::protocol::wire::Records;
+use ottla_protocol::wire::Records;
+
+use crate::api::share_member::{Acknowledgements, Failure, ShareMember};
+use crate::api::{FileSlice, ReceivedRequest, RequestContext, Response, Stage};
+use crate::peers::meters::Traffic;
 use crate::queues::share_partitions::EndedBy;
 use crate::queues::share_partitions::read::{BatchSource, Delivered};
 use crate::queues::share_sessions::{CLOSE, OPEN, SessionFetch, ShareSessionError};
 use crate::to_code::ToCode;
-use crate::types::{Offset, TopicIdPartition};
 
 mod quota;
 mod wait;

@@ -1,15 +1,16 @@
 //! ShareGroupDescribe (key 77), version 1: state, members and assignments of share groups.
 
-use crate::api::RequestContext;
-use crate::api::group_request::{check_id, check_visible, silent};
-use crate::coordinator::group::GroupError;
-use crate::coordinator::share::FEATURE;
-use crate::metadata::authorizer::Access;
-use crate::protocol::messages::share_group_describe_request::ShareGroupDescribeRequest as Request;
-use crate::protocol::messages::share_group_describe_response::{
+use ottla_coordinator::group::GroupError;
+use ottla_coordinator::share::FEATURE;
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::messages::share_group_describe_request::ShareGroupDescribeRequest as Request;
+use ottla_protocol::messages::share_group_describe_response::{
     DescribedGroup, ShareGroupDescribeResponse as Response,
 };
-use crate::security::acl::{Operation, ResourceType};
+use ottla_security::acl::{Operation, ResourceType};
+
+use crate::api::RequestContext;
+use crate::api::group_request::{check_id, check_visible, silent};
 
 pub async fn handle(ctx: RequestContext, request: Request, access: Access) -> Response {
     let groups = request.group_ids.iter().map(|id| {

@@ -1,15 +1,16 @@
 //! ShareGroupHeartbeat (key 76), version 1: a member of a share group joins, names its topics, and learns
 //! which partitions it is to read (KIP-932).
 
+use ottla_coordinator::group::GroupError;
+use ottla_coordinator::group::share::heartbeat::check;
+use ottla_coordinator::share::FEATURE;
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::messages::share_group_heartbeat_request::ShareGroupHeartbeatRequest as Request;
+use ottla_protocol::messages::share_group_heartbeat_response::ShareGroupHeartbeatResponse as Response;
+use ottla_security::acl::Operation;
+
 use crate::api::RequestContext;
 use crate::api::group_request::silent;
-use crate::coordinator::group::GroupError;
-use crate::coordinator::group::share::heartbeat::check;
-use crate::coordinator::share::FEATURE;
-use crate::metadata::authorizer::Access;
-use crate::protocol::messages::share_group_heartbeat_request::ShareGroupHeartbeatRequest as Request;
-use crate::protocol::messages::share_group_heartbeat_response::ShareGroupHeartbeatResponse as Response;
-use crate::security::acl::Operation;
 
 pub async fn handle(ctx: RequestContext, request: Request, access: Access) -> Response {
     heartbeat(&ctx, &request, &access).await.unwrap_or_else(|error| {

@@ -4,14 +4,15 @@
 //!
 //! Version 1 of a write and of a summary has the number of complete records, for the lag (KIP-1226).
 
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages as m;
+
 use crate::api::RequestContext;
 use crate::api::refusals::Refusable;
 use crate::coordination::share_state::calls::{
     Delete, Read, ResponseOf, StateCall, Summarize, Write,
 };
 use crate::coordination::share_state::{Initialize, decide_here};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages as m;
 
 macro_rules! handlers {
     ($($handler:ident: $call:ty, $request:ty;)+) => {$(

@@ -7,15 +7,15 @@
 //! may not describe. Earlier releases pass over that entry.
 
 use bytes::Bytes;
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::queue::InFlight;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::Operation;
 
 use crate::api::private_table::PrivateCall;
 use crate::api::{RequestContext, Stage};
-use crate::metadata::authorizer::Access;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::queue::InFlight;
-use crate::protocol::wire::Text;
-use crate::security::acl::Operation;
 
 /// The API that the audit log names for this call.
 pub(super) const AUDITED_AS: ApiKey = ApiKey::DescribeShareGroupOffsets;

@@ -5,23 +5,24 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::bound::Bound;
+use ottla_base::types::{LeaderEpoch, TopicIdPartition};
+use ottla_coordinator::delivery::acknowledgement::Acknowledgement;
+use ottla_coordinator::delivery::window::{Window, WriteId};
+use ottla_coordinator::share::{FEATURE, ShareKey};
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::Operation;
+use ottla_storage::partition::Partition;
+
 use crate::api::{RequestContext, error};
 use crate::broker::Broker;
-use crate::coordinator::share::{FEATURE, ShareKey};
-use crate::delivery::acknowledgement::Acknowledgement;
-use crate::delivery::window::{Window, WriteId};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::metadata::authorizer::Access;
-use crate::partition::Partition;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::wire::Text;
 use crate::queues::share_partitions::{EndedBy, GroupOptions, Inactive, SharePartition};
 use crate::queues::share_sessions::{ConnectionId, Member};
-use crate::security::acl::Operation;
 use crate::to_code::ToCode;
-use crate::types::bound::Bound;
-use crate::types::{LeaderEpoch, TopicIdPartition};
 
 /// The length of a UUID with its hyphens.
 const MEMBER_ID_CHARS_MAX: usize = 36;

@@ -2,16 +2,17 @@
 //!
 //!    1  the topology's description, and the assignor
 
-use crate::api::RequestContext;
-use crate::api::group_request::{check_id, check_visible, silent};
-use crate::coordinator::group::GroupError;
-use crate::coordinator::group::streams::FEATURE;
-use crate::metadata::authorizer::Access;
-use crate::protocol::messages::streams_group_describe_request::StreamsGroupDescribeRequest as Request;
-use crate::protocol::messages::streams_group_describe_response::{
+use ottla_coordinator::group::GroupError;
+use ottla_coordinator::group::streams::FEATURE;
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::messages::streams_group_describe_request::StreamsGroupDescribeRequest as Request;
+use ottla_protocol::messages::streams_group_describe_response::{
     DescribedGroup, StreamsGroupDescribeResponse as Response,
 };
-use crate::security::acl::{Operation, ResourceType};
+use ottla_security::acl::{Operation, ResourceType};
+
+use crate::api::RequestContext;
+use crate::api::group_request::{check_id, check_visible, silent};
 
 pub async fn handle(ctx: RequestContext, request: Request, access: Access) -> Response {
     let groups = request.group_ids.iter().map(|id| {

@@ -3,24 +3,25 @@
 //!
 //!    1  the broker may ask for the topology's description, and reports missing client tags
 
+use ottla_base::env::Env;
+use ottla_controller::controller::mutation_quota::OverQuota;
+use ottla_controller::controller::request::Requester;
+use ottla_controller::controller::topics::check_name;
+use ottla_coordinator::group::GroupError;
+use ottla_coordinator::group::streams::FEATURE;
+use ottla_coordinator::group::streams::heartbeat::Heartbeat;
+use ottla_coordinator::group::streams::topology::Topology;
+use ottla_metadata::authorizer::Access;
+use ottla_metadata::topic::Topic;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
+use ottla_protocol::messages::streams_group_heartbeat_request::StreamsGroupHeartbeatRequest as Request;
+use ottla_protocol::messages::streams_group_heartbeat_response::StreamsGroupHeartbeatResponse as Response;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::Operation;
+
 use crate::api::RequestContext;
 use crate::api::group_request::silent;
-use crate::controller::mutation_quota::OverQuota;
-use crate::controller::request::Requester;
-use crate::controller::topics::check_name;
-use crate::coordinator::group::GroupError;
-use crate::coordinator::group::streams::FEATURE;
-use crate::coordinator::group::streams::heartbeat::Heartbeat;
-use crate::coordinator::group::streams::topology::Topology;
-use crate::env::Env;
-use crate::metadata::authorizer::Access;
-use crate::metadata::topic::Topic;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
-use crate::protocol::messages::streams_group_heartbeat_request::StreamsGroupHeartbeatRequest as Request;
-use crate::protocol::messages::streams_group_heartbeat_response::StreamsGroupHeartbeatResponse as Response;
-use crate::protocol::wire::Text;
-use crate::security::acl::Operation;
 
 pub async fn handle(ctx: RequestContext, request: Request, access: Access) -> Response {
     heartbeat(&ctx, &request, &access).await.unwrap_or_else(|error| {

@@ -1,14 +1,15 @@
 //! StreamsGroupTopologyDescriptionUpdate (key 93), version 0: a member that was asked for it describes the
 //! processors of its topology (KIP-1331).
 
+use ottla_coordinator::group::GroupError;
+use ottla_coordinator::group::streams::FEATURE;
+use ottla_coordinator::group::streams::description::Description;
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::messages::streams_group_topology_description_update_request::StreamsGroupTopologyDescriptionUpdateRequest as Request;
+use ottla_protocol::messages::streams_group_topology_description_update_response::StreamsGroupTopologyDescriptionUpdateResponse as Response;
+use ottla_security::acl::Operation;
+
 use crate::api::RequestContext;
-use crate::coordinator::group::GroupError;
-use crate::coordinator::group::streams::FEATURE;
-use crate::coordinator::group::streams::description::Description;
-use crate::metadata::authorizer::Access;
-use crate::protocol::messages::streams_group_topology_description_update_request::StreamsGroupTopologyDescriptionUpdateRequest as Request;
-use crate::protocol::messages::streams_group_topology_description_update_response::StreamsGroupTopologyDescriptionUpdateResponse as Response;
-use crate::security::acl::Operation;
 
 pub async fn handle(ctx: RequestContext, request: Request, access: Access) -> Response {
     update(&ctx, &request, &access).await.unwrap_or_else(|error| {

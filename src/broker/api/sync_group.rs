@@ -6,15 +6,16 @@
 //!
 //! The response is sent when the leader has sent the assignments.
 
+use ottla_coordinator::group::GroupResponse;
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::sync_group_request::SyncGroupRequest;
+use ottla_protocol::messages::sync_group_response::SyncGroupResponse;
+use ottla_security::acl::Operation;
+
 use crate::api::RequestContext;
 use crate::api::error::versions;
-use crate::coordinator::group::GroupResponse;
-use crate::metadata::authorizer::Access;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::sync_group_request::SyncGroupRequest;
-use crate::protocol::messages::sync_group_response::SyncGroupResponse;
-use crate::security::acl::Operation;
 
 const PROTOCOL_SINCE: i16 = 5;
 

@@ -6,34 +6,35 @@
 
 use std::ops::RangeInclusive;
 
+use ottla_config::config::listener::ListenerRole;
+use ottla_controller::quorum::driver::Quorum;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::messages::allocate_producer_ids_request::AllocateProducerIdsRequest;
+use ottla_protocol::messages::alter_client_quotas_request::AlterClientQuotasRequest;
+use ottla_protocol::messages::alter_partition_reassignments_request::AlterPartitionReassignmentsRequest;
+use ottla_protocol::messages::alter_partition_request::AlterPartitionRequest;
+use ottla_protocol::messages::alter_user_scram_credentials_request::AlterUserScramCredentialsRequest;
+use ottla_protocol::messages::assign_replicas_to_dirs_request::AssignReplicasToDirsRequest;
+use ottla_protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
+use ottla_protocol::messages::broker_registration_request::BrokerRegistrationRequest;
+use ottla_protocol::messages::controller_registration_request::ControllerRegistrationRequest;
+use ottla_protocol::messages::create_acls_request::CreateAclsRequest;
+use ottla_protocol::messages::create_delegation_token_request::CreateDelegationTokenRequest;
+use ottla_protocol::messages::create_partitions_request::CreatePartitionsRequest;
+use ottla_protocol::messages::create_topics_request::CreateTopicsRequest;
+use ottla_protocol::messages::delete_acls_request::DeleteAclsRequest;
+use ottla_protocol::messages::delete_topics_request::DeleteTopicsRequest;
+use ottla_protocol::messages::elect_leaders_request::ElectLeadersRequest;
+use ottla_protocol::messages::expire_delegation_token_request::ExpireDelegationTokenRequest;
+use ottla_protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
+use ottla_protocol::messages::renew_delegation_token_request::RenewDelegationTokenRequest;
+use ottla_protocol::messages::unregister_broker_request::UnregisterBrokerRequest;
+use ottla_protocol::messages::unregister_controller_request::UnregisterControllerRequest;
+use ottla_protocol::messages::update_features_request::UpdateFeaturesRequest;
+use ottla_security::acl::{Operation, ResourceType};
+
 use super::authorization::Rule;
 use super::{ReceivedRequest, RequestError, Response, Stage};
-use crate::config::listener::ListenerRole;
-use crate::protocol::api::ApiKey;
-use crate::protocol::messages::allocate_producer_ids_request::AllocateProducerIdsRequest;
-use crate::protocol::messages::alter_client_quotas_request::AlterClientQuotasRequest;
-use crate::protocol::messages::alter_partition_reassignments_request::AlterPartitionReassignmentsRequest;
-use crate::protocol::messages::alter_partition_request::AlterPartitionRequest;
-use crate::protocol::messages::alter_user_scram_credentials_request::AlterUserScramCredentialsRequest;
-use crate::protocol::messages::assign_replicas_to_dirs_request::AssignReplicasToDirsRequest;
-use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
-use crate::protocol::messages::broker_registration_request::BrokerRegistrationRequest;
-use crate::protocol::messages::controller_registration_request::ControllerRegistrationRequest;
-use crate::protocol::messages::create_acls_request::CreateAclsRequest;
-use crate::protocol::messages::create_delegation_token_request::CreateDelegationTokenRequest;
-use crate::protocol::messages::create_partitions_request::CreatePartitionsRequest;
-use crate::protocol::messages::create_topics_request::CreateTopicsRequest;
-use crate::protocol::messages::delete_acls_request::DeleteAclsRequest;
-use crate::protocol::messages::delete_topics_request::DeleteTopicsRequest;
-use crate::protocol::messages::elect_leaders_request::ElectLeadersRequest;
-use crate::protocol::messages::expire_delegation_token_request::ExpireDelegationTokenRequest;
-use crate::protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
-use crate::protocol::messages::renew_delegation_token_request::RenewDelegationTokenRequest;
-use crate::protocol::messages::unregister_broker_request::UnregisterBrokerRequest;
-use crate::protocol::messages::unregister_controller_request::UnregisterControllerRequest;
-use crate::protocol::messages::update_features_request::UpdateFeaturesRequest;
-use crate::quorum::driver::Quorum;
-use crate::security::acl::{Operation, ResourceType};
 
 /// One row of the table.
 #[derive(Debug)]

@@ -8,31 +8,32 @@
 
 use std::collections::BTreeSet;
 
+use ottla_base::types::{ProducerId, ProducerIdAndEpoch};
+use ottla_coordinator::group;
+use ottla_coordinator::runtime::InTransaction;
+use ottla_coordinator::transaction::TopicPartitions;
+use ottla_coordinator::transaction::partitions::AddPartitions;
+use ottla_coordinator::transaction::state::EPOCHS_RAISED_SINCE;
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::offset_commit_request::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use ottla_protocol::messages::txn_offset_commit_request::{
+    TxnOffsetCommitRequest, TxnOffsetCommitRequestTopic,
+};
+use ottla_protocol::messages::txn_offset_commit_response::{
+    TxnOffsetCommitResponse, TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
+};
+use ottla_protocol::wire::Text;
+use ottla_security::acl::Operation;
+use ottla_storage::partition::verification::Verification;
+
 use crate::api::error::versions;
 use crate::api::offset_commit::{Commit, commit};
 use crate::api::{RequestContext, error};
 use crate::coordination::transactions::Join;
-use crate::coordinator::group;
-use crate::coordinator::runtime::InTransaction;
-use crate::coordinator::transaction::TopicPartitions;
-use crate::coordinator::transaction::partitions::AddPartitions;
-use crate::coordinator::transaction::state::EPOCHS_RAISED_SINCE;
-use crate::metadata::authorizer::Access;
-use crate::partition::verification::Verification;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::offset_commit_request::{
-    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
-use crate::protocol::messages::txn_offset_commit_request::{
-    TxnOffsetCommitRequest, TxnOffsetCommitRequestTopic,
-};
-use crate::protocol::messages::txn_offset_commit_response::{
-    TxnOffsetCommitResponse, TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
-};
-use crate::protocol::wire::Text;
-use crate::security::acl::Operation;
-use crate::types::{ProducerId, ProducerIdAndEpoch};
 
 const JOINS_SINCE: i16 = 5;
 const IDS_SINCE: i16 = 6;

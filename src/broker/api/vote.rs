@@ -2,9 +2,10 @@
 //!
 //! Version 1 adds directory ids and the address of the leader, and version 2 the pre-vote.
 
+use ottla_protocol::messages::vote_request::VoteRequest;
+use ottla_protocol::messages::vote_response::VoteResponse;
+
 use crate::api::RequestContext;
-use crate::protocol::messages::vote_request::VoteRequest;
-use crate::protocol::messages::vote_response::VoteResponse;
 
 const ENDPOINTS_SINCE: i16 = 1;
 

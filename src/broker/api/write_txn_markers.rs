@@ -5,16 +5,17 @@
 //!
 //! Operators use this request to end a transaction that its coordinator has forgotten.
 
-use crate::api::RequestContext;
-use crate::coordinator::transaction::state::EPOCHS_RAISED_SINCE;
-use crate::log::txn_marker::TxnMarker;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::write_txn_markers_request::WriteTxnMarkersRequest;
-use crate::protocol::messages::write_txn_markers_response::{
+use ottla_base::types::{ProducerId, ProducerIdAndEpoch};
+use ottla_coordinator::transaction::state::EPOCHS_RAISED_SINCE;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::write_txn_markers_request::WriteTxnMarkersRequest;
+use ottla_protocol::messages::write_txn_markers_response::{
     WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
     WriteTxnMarkersResponse,
 };
-use crate::types::{ProducerId, ProducerIdAndEpoch};
+use ottla_storage::log::txn_marker::TxnMarker;
+
+use crate::api::RequestContext;
 
 pub async fn handle(
     ctx: RequestContext,

@@ -9,14 +9,13 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-
-use crate::config::broker::BrokerConfig;
-use crate::metadata::quotas::{ClientQuotas, Quota, QuotaKind};
-use crate::metrics::Counter;
-use crate::metrics::exposition::{Exposition, Kind, Labels};
-use crate::types::Instant;
-use crate::types::rate_limit::RateLimit;
-use crate::types::rate_limits::RateLimits;
+use ottla_base::metrics::Counter;
+use ottla_base::metrics::exposition::{Exposition, Kind, Labels};
+use ottla_base::types::Instant;
+use ottla_base::types::rate_limit::RateLimit;
+use ottla_base::types::rate_limits::RateLimits;
+use ottla_config::config::broker::BrokerConfig;
+use ottla_metadata::quotas::{ClientQuotas, Quota, QuotaKind};
 
 /// A scrape leaves out quotas that nobody has used for so long.
 const SHOWN_IDLE_MAX: Duration = Duration::from_secs(3600);

@@ -11,17 +11,18 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
+use ottla_admin::clients::report::{Report, Software, abbreviated, clipped};
+use ottla_base::env::nonblocking::NodeMutex;
+use ottla_base::types::{Instant, TopicId};
+use ottla_metadata::authorizer::{Access, Denial, DenialObserver};
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::wire::Text;
+use ottla_security::budget::{Budget, Limit};
+use ottla_security::principal::Principal;
+
 use self::activity::{Activity, Refusal};
 use self::closed::{Client, ClosedClients, Identity};
 use self::reporting::ReportBuilder;
-use crate::admin::clients::report::{Report, Software, abbreviated, clipped};
-use crate::env::nonblocking::NodeMutex;
-use crate::metadata::authorizer::{Access, Denial, DenialObserver};
-use crate::metadata::image::MetadataImage;
-use crate::protocol::wire::Text;
-use crate::security::budget::{Budget, Limit};
-use crate::security::principal::Principal;
-use crate::types::{Instant, TopicId};
 
 pub(crate) mod activity;
 mod closed;

@@ -4,12 +4,11 @@
 
 use std::collections::BTreeSet;
 
+use ottla_base::types::NodeId;
 use ottla_base::warn;
-
-use crate::config::alter::ResourceType;
-use crate::metadata::delta::MetadataDelta;
-use crate::metadata::image::MetadataImage;
-use crate::types::NodeId;
+use ottla_config::config::alter::ResourceType;
+use ottla_metadata::delta::MetadataDelta;
+use ottla_metadata::image::MetadataImage;
 
 #[derive(Default)]
 pub(super) struct UnsupportedConfigWarnings {

@@ -4,14 +4,14 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_config::config::broker::BrokerConfig;
+use ottla_security::budget::{Budget, Limit};
 use serde::{Deserialize, Serialize};
 
 use super::Broker;
-use crate::config::broker::BrokerConfig;
-use crate::env::Env;
-use crate::env::clock::Clock;
 use crate::peers::meters::Traffic;
-use crate::security::budget::{Budget, Limit};
 
 pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// A quarter of an hour.

@@ -7,7 +7,7 @@
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use crate::types::Instant;
+use ottla_base::types::Instant;
 
 /// A fetch of fewer partitions costs no more than any small request, and needs no turn.
 pub(crate) const TURN_PARTITIONS_MIN: usize = 10;

@@ -9,23 +9,23 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::nonblocking::NodeMutex;
+use ottla_base::types::{Instant, NodeId};
 use ottla_base::{info, warn};
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::topic::Topic;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::offset_for_leader_epoch_request::{
+    OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
+use ottla_protocol::messages::offset_for_leader_epoch_response::OffsetForLeaderEpochResponse;
+use ottla_protocol::wire::Text;
+use ottla_storage::directory::name::TopicPartition;
 
 use crate::broker::Broker;
 use crate::broker::isolation::IsolationCheck;
-use crate::directory::name::TopicPartition;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::nonblocking::NodeMutex;
-use crate::metadata::image::MetadataImage;
-use crate::metadata::topic::Topic;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::offset_for_leader_epoch_request::{
-    OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
-};
-use crate::protocol::messages::offset_for_leader_epoch_response::OffsetForLeaderEpochResponse;
-use crate::protocol::wire::Text;
-use crate::types::{Instant, NodeId};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -227,9 +227,10 @@ fn shared_partitions(
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::types::steps;
+    use ottla_controller::controller::testing::TestController;
+
     use super::*;
-    use crate::controller::testing::TestController;
-    use crate::types::steps;
 
     #[test]
     fn each_peer_is_asked_for_the_partitions_that_it_shares() {

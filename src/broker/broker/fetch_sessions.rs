@@ -15,14 +15,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::metadata::authorizer::AccessKey;
-use crate::metadata::topic::NAME_LEN_MAX;
-use crate::partition::replication::FollowerId;
-use crate::partition::watch::{PartitionWatch, Watched};
-use crate::protocol::messages::fetch_request::FetchRequest;
-use crate::protocol::wire::Text;
-use crate::security::principal::Principal;
-use crate::types::{NodeId, Offset, TopicId};
+use ottla_base::types::{NodeId, Offset, TopicId};
+use ottla_metadata::authorizer::AccessKey;
+use ottla_metadata::topic::NAME_LEN_MAX;
+use ottla_protocol::messages::fetch_request::FetchRequest;
+use ottla_protocol::wire::Text;
+use ottla_security::principal::Principal;
+use ottla_storage::partition::replication::FollowerId;
+use ottla_storage::partition::watch::{PartitionWatch, Watched};
 
 pub mod cache;
 

@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use ottla_base::debug;
+use ottla_base::env::{Branches, Env};
+use ottla_base::types::bound::Work;
+use ottla_security::budget::Spender;
 
 use crate::broker::Broker;
-use crate::env::{Branches, Env};
 use crate::queues::share_groups;
-use crate::security::budget::Spender;
-use crate::types::bound::Work;
 
 /// Runs for ever.
 pub(super) async fn run(broker: Arc<Broker>) {

@@ -11,16 +11,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::net::Net;
+use ottla_base::types::bound::Bound;
 use ottla_base::{info, warn};
+use ottla_client::client::pool::Peer;
 use tokio::sync::mpsc;
 
 use crate::broker::Broker;
-use crate::client::pool::Peer;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::net::Net;
 use crate::peers::contacts::epoch_check_timeout;
-use crate::types::bound::Bound;
 
 const PROBED_BROKERS_MAX: usize = 32;
 

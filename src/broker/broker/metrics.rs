@@ -8,23 +8,24 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_admin::health::trouble::Report;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::metrics::exposition::Exposition;
+use ottla_base::metrics::histogram::Distribution;
+use ottla_base::metrics::window::Window;
+use ottla_base::types::TopicIdPartition;
+use ottla_client::client::fetch::{EARLIEST, LATEST};
+use ottla_coordinator::share::ShareKey;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+
 use self::delays::{Delays, Position};
 use self::groups::GroupOffsets;
 use self::uncommitted::Begun;
-use crate::admin::health::trouble::Report;
 use crate::broker::{Broker, trouble};
-use crate::client::fetch::{EARLIEST, LATEST};
-use crate::coordinator::share::ShareKey;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::metrics::exposition::Exposition;
-use crate::metrics::histogram::Distribution;
-use crate::metrics::window::Window;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
 use crate::queues::log_ends;
 use crate::queues::share_groups::{self, Progress};
-use crate::types::TopicIdPartition;
 
 mod cluster;
 mod delays;

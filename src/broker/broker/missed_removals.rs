@@ -8,17 +8,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ottla_base::env::Env;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{NodeId, Offset, TopicIdPartition};
 use ottla_base::warn;
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::replay::decode_batch;
+use ottla_metadata::topic::LeaderRecoveryState;
+use ottla_protocol::messages::MetadataRecord;
+use ottla_storage::storage::quarantine::StrayLog;
 
 use crate::broker::Broker;
-use crate::env::Env;
-use crate::metadata::image::MetadataImage;
-use crate::metadata::replay::decode_batch;
-use crate::metadata::topic::LeaderRecoveryState;
-use crate::protocol::messages::MetadataRecord;
-use crate::storage::quarantine::StrayLog;
-use crate::types::cold::ColdCollect;
-use crate::types::{NodeId, Offset, TopicIdPartition};
 
 /// What the metadata log says of a stray. Each variant overrules those before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -157,8 +157,9 @@ impl Search {
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::types::TopicId;
+
     use super::*;
-    use crate::types::TopicId;
 
     #[test]
     fn a_search_that_retention_overtakes_forgets_only_the_moves() {

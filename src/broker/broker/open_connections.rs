@@ -5,11 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use ottla_base::env::net::Closer;
+use ottla_base::env::nonblocking::NodeMutex;
+use ottla_config::config::listener::ListenerRole;
 use tokio::sync::oneshot;
-
-use crate::config::listener::ListenerRole;
-use crate::env::net::Closer;
-use crate::env::nonblocking::NodeMutex;
 
 #[derive(Default)]
 pub struct OpenConnections(NodeMutex<Table>);

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::metadata::image::MetadataImage;
-use crate::types::{BrokerEpoch, Instant, NodeId};
+use ottla_base::types::{BrokerEpoch, Instant, NodeId};
+use ottla_metadata::image::MetadataImage;
 
 /// librdkafka asks once a second for a leader that it cannot reach.
 const LISTED_FOR: Duration = Duration::from_secs(2);

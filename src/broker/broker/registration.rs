@@ -9,31 +9,31 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::retry_warning::RetryWarning;
+use ottla_base::types::{BrokerEpoch, IncarnationId, NodeId, Offset};
 use ottla_base::{info, warn};
+use ottla_client::client::pool::Peer;
+use ottla_config::config::broker::BrokerConfig;
+use ottla_controller::controller::features;
+use ottla_controller::controller::handle::ControllerHandle;
+use ottla_controller::controller::request::{Committed, ControllerError, ControllerRequest};
+use ottla_metadata::image::{Endpoint, MetadataImage};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
+use ottla_protocol::messages::broker_registration_request::{self, BrokerRegistrationRequest};
+use ottla_protocol::messages::controller_registration_request::{
+    self, ControllerRegistrationRequest,
+};
+use ottla_protocol::wire::{Message, Text};
+use ottla_storage::directory::LogDirectory;
+use ottla_storage::storage::replicas::HostedPartition;
 
 use crate::broker::Broker;
 use crate::broker::epoch_check::EpochCheck;
-use crate::client::pool::Peer;
-use crate::config::broker::BrokerConfig;
-use crate::controller::features;
-use crate::controller::handle::ControllerHandle;
-use crate::controller::request::{Committed, ControllerError, ControllerRequest};
-use crate::directory::LogDirectory;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
-use crate::metadata::image::{Endpoint, MetadataImage};
 use crate::peers::contacts::{epoch_check_timeout, silence_timeout};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
-use crate::protocol::messages::broker_registration_request::{self, BrokerRegistrationRequest};
-use crate::protocol::messages::controller_registration_request::{
-    self, ControllerRegistrationRequest,
-};
-use crate::protocol::wire::{Message, Text};
-use crate::storage::replicas::HostedPartition;
-use crate::types::retry_warning::RetryWarning;
-use crate::types::{BrokerEpoch, IncarnationId, NodeId, Offset};
 
 #[derive(Debug, thiserror::Error)]
 pub enum RegisterError {

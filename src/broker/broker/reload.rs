@@ -4,18 +4,18 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use ottla_base::types::cold::ColdCollect;
 use ottla_base::{info, warn};
+use ottla_config::config::alter::ResourceType;
+use ottla_config::config::broker::BrokerConfig;
+use ottla_config::config::layers::Layers;
+use ottla_config::config::quota::ReplicationQuotas;
+use ottla_config::config::settings::Settings;
+use ottla_metadata::delta::MetadataDelta;
+use ottla_metadata::image::{ConfigResource, MetadataImage};
+use ottla_storage::storage::topic_configs::owned;
 
 use crate::broker::Broker;
-use crate::config::alter::ResourceType;
-use crate::config::broker::BrokerConfig;
-use crate::config::layers::Layers;
-use crate::config::quota::ReplicationQuotas;
-use crate::config::settings::Settings;
-use crate::metadata::delta::MetadataDelta;
-use crate::metadata::image::{ConfigResource, MetadataImage};
-use crate::storage::topic_configs::owned;
-use crate::types::cold::ColdCollect;
 
 /// The controller has its own copy of these, and the nodes must agree on them.
 const OF_CONTROLLER: [&str; 5] = [

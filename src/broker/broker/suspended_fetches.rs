@@ -13,17 +13,17 @@ use std::pin::Pin;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::Instant;
 use ottla_base::warn;
+use ottla_storage::partition::Partition;
+use ottla_storage::partition::watch::{PartitionWatch, Watched};
 use tokio::sync::Semaphore;
 
 use crate::broker::empty_responses::{EmptyResponses, TURN_PARTITIONS_MIN, TURN_WAIT_MAX};
 use crate::broker::fetch_sessions::Place;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
-use crate::partition::Partition;
-use crate::partition::watch::{PartitionWatch, Watched};
-use crate::types::Instant;
 
 /// A `Watched`, its entry among the partition's waiters, and the gap that the entry may leave.
 const WATCH_BYTES: usize = 64;

@@ -10,14 +10,14 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use ottla_base::metrics::Counter;
+use ottla_base::metrics::exposition::{Exposition, Kind, Labels};
+use ottla_base::types::{Instant, Uuid};
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::records::compression::{Codec, CompressionError, decompress};
 
 use self::series::{Sample, Series};
 use self::subscriptions::{Subscription, Subscriptions, TelemetryClient};
-use crate::metadata::image::MetadataImage;
-use crate::metrics::Counter;
-use crate::metrics::exposition::{Exposition, Kind, Labels};
-use crate::protocol::records::compression::{Codec, CompressionError, decompress};
-use crate::types::{Instant, Uuid};
 
 mod otlp;
 mod series;

@@ -8,21 +8,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::net::{TlsClient, TlsServer};
 use ottla_base::{info, warn};
-
-use crate::client::security::{checksum_of, open_stores, reopen_stores};
-use crate::config::builder::StartupConfig;
-use crate::config::layers::Layers;
-use crate::config::per_listener::{self, is_same};
-use crate::config::tls::is_tls_key;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
-use crate::env::net::{TlsClient, TlsServer};
-use crate::security::principal::Principal;
-use crate::security::tls::Validity;
-use crate::security::tls::settings::{ClientAuth, TlsSettings};
-use crate::security::tls::{Credentials, Reopened, TlsError};
+use ottla_client::client::security::{checksum_of, open_stores, reopen_stores};
+use ottla_config::config::builder::StartupConfig;
+use ottla_config::config::layers::Layers;
+use ottla_config::config::per_listener::{self, is_same};
+use ottla_config::config::tls::is_tls_key;
+use ottla_security::principal::Principal;
+use ottla_security::tls::settings::{ClientAuth, TlsSettings};
+use ottla_security::tls::{Credentials, Reopened, TlsError, Validity};
 
 /// The name of the HTTP listener here and in its options. Those of Kafka's listeners are in upper case.
 pub const HTTP: &str = "http";

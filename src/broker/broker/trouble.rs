@@ -3,15 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::admin::health::trouble::{Kind, Report, Trouble};
+use ottla_admin::health::trouble::{Kind, Report, Trouble};
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_client::client::store::Finding;
+use ottla_coordinator::memory::MemoryLimit;
+use ottla_security::tls::Validity;
+use ottla_storage::directory::health::Health;
+use ottla_storage::storage::Storage;
+
 use crate::broker::Broker;
-use crate::client::store::Finding;
-use crate::coordinator::memory::MemoryLimit;
-use crate::directory::health::Health;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::security::tls::Validity;
-use crate::storage::Storage;
 
 /// Kafka's margin for a coordinator to abort a transaction that has timed out.
 const ABORT_MARGIN_MAX: Duration = Duration::from_secs(300);

@@ -8,18 +8,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::env::clock::Clock;
+use ottla_base::env::{Branches, Env};
+use ottla_base::types::NodeId;
+use ottla_base::types::bound::Bound;
 use ottla_base::{info, warn};
-
-use crate::broker::Broker;
-use crate::env::clock::Clock;
-use crate::env::{Branches, Env};
-use crate::metadata::topic::{LeaderRecoveryState, PartitionRegistration};
-use crate::protocol::messages::alter_partition_request::{
+use ottla_metadata::topic::{LeaderRecoveryState, PartitionRegistration};
+use ottla_protocol::messages::alter_partition_request::{
     AlterPartitionRequest, BrokerState, PartitionData, TopicData,
 };
-use crate::storage::replicas::HostedPartition;
-use crate::types::NodeId;
-use crate::types::bound::Bound;
+use ottla_storage::storage::replicas::HostedPartition;
+
+use crate::broker::Broker;
 
 /// The usual wait is one fetch of a follower.
 const FIRST_REPORT_AFTER: Duration = Duration::from_secs(3);

@@ -5,9 +5,30 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::config::broker::BrokerConfig;
-use crate::config::schemas;
-use crate::config::value::GroupMigration;
+use ottla_base::env::Env;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::NodeId;
+use ottla_config::config::broker::BrokerConfig;
+use ottla_config::config::schemas;
+use ottla_config::config::value::GroupMigration;
+use ottla_coordinator::driver::{Coordinator, Options};
+use ottla_coordinator::group::assigned::settings::MembershipConfig;
+use ottla_coordinator::group::consumer::assignor::Assignor;
+use ottla_coordinator::group::consumer::settings::{ConsumerConfig, MigrationPolicy};
+use ottla_coordinator::group::streams::settings::StreamsConfig;
+use ottla_coordinator::group::{self, GroupConfig, Groups};
+use ottla_coordinator::memory::MemoryLimit;
+use ottla_coordinator::runtime::{StateMachine, partition_of};
+use ottla_coordinator::{share, transaction};
+use ottla_metadata::delta::MetadataDelta;
+use ottla_metadata::image::{ConfigResource, MetadataImage};
+use ottla_metadata::topic::Topic;
+use ottla_protocol::records::compression::{Codec, Compression};
+use ottla_protocol::wire::Text;
+use ottla_storage::directory::name::TopicPartition;
+use ottla_storage::partition::led_partition::LedPartition;
+use ottla_storage::storage::Storage;
+
 use crate::coordination::producer_ids::ProducerIds;
 use crate::coordination::schemas::Schemas;
 use crate::coordination::share_state::{self, RemoteCalls, ShareCoordinator};
@@ -15,30 +36,9 @@ use crate::coordination::transactions::{
     JoinCall, TransactionCoordinator, transaction_coordinator,
 };
 use crate::coordination::txn_markers::MarkerCall;
-use crate::coordinator::driver::{Coordinator, Options};
-use crate::coordinator::group::assigned::settings::MembershipConfig;
-use crate::coordinator::group::consumer::assignor::Assignor;
-use crate::coordinator::group::consumer::settings::{ConsumerConfig, MigrationPolicy};
-use crate::coordinator::group::streams::settings::StreamsConfig;
-use crate::coordinator::group::{self, GroupConfig, Groups};
-use crate::coordinator::memory::MemoryLimit;
-use crate::coordinator::runtime::{StateMachine, partition_of};
-use crate::coordinator::share;
-use crate::coordinator::transaction;
-use crate::directory::name::TopicPartition;
-use crate::env::Env;
-use crate::env::erased::DynEnv;
-use crate::metadata::delta::MetadataDelta;
-use crate::metadata::image::{ConfigResource, MetadataImage};
-use crate::metadata::topic::Topic;
-use crate::partition::led_partition::LedPartition;
 use crate::peers::batched_calls::BatchedCalls;
 use crate::peers::cluster::ClusterView;
 use crate::peers::on_demand::OnDemandTopics;
-use crate::protocol::records::compression::{Codec, Compression};
-use crate::protocol::wire::Text;
-use crate::storage::Storage;
-use crate::types::NodeId;
 
 pub type GroupCoordinator = Coordinator<Groups, LedPartition>;
 

@@ -2,16 +2,16 @@
 
 use std::ops::Range;
 
+use ottla_base::env::clock::Clock;
+use ottla_base::env::{Env, probe};
+use ottla_base::types::ProducerId;
+use ottla_base::types::retry_warning::RetryWarning;
 use ottla_base::warn;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::allocate_producer_ids_request::AllocateProducerIdsRequest;
 use tokio::sync::Mutex;
 
 use crate::coordination::coordinators::Coordinators;
-use crate::env::clock::Clock;
-use crate::env::{Env, probe};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::allocate_producer_ids_request::AllocateProducerIdsRequest;
-use crate::types::ProducerId;
-use crate::types::retry_warning::RetryWarning;
 
 const LOG_TARGET: &str = "ottla::broker::producer_ids";
 

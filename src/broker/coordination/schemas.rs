@@ -9,43 +9,43 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use ottla_admin::schemas::web::WebRegistry;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::metrics::Counter;
+use ottla_base::metrics::exposition::Exposition;
+use ottla_base::types::bound::Bound;
+use ottla_base::types::{NodeId, TopicId};
+use ottla_config::config::schemas::{
+    OWNER, PINNED, REPLICATION_FACTOR, SchemaRules, TOPIC, initial_options,
+};
+use ottla_coordinator::driver::{Coordinator, Options};
+use ottla_coordinator::schemas::read::{self, no_schema};
+use ottla_coordinator::schemas::request::{Change, Read, Request, Route, View, route};
+use ottla_coordinator::schemas::{Counts, FIRST_OWNER, Registry, access};
+use ottla_metadata::authorizer::Access;
+use ottla_metadata::delta::MetadataDelta;
+use ottla_metadata::image::{ConfigResource, MetadataImage};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::create_topics_request::{
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
+use ottla_protocol::records::compression::Codec;
+use ottla_protocol::wire::Text;
+use ottla_schema::schema::content::SchemaKey;
+use ottla_schema::schema::rest::{Call, Error, Method, Reply, code};
+use ottla_security::acl::Operation;
+use ottla_security::principal::Principal;
+use ottla_storage::partition::led_partition::LedPartition;
 use serde_json::json;
 use tokio::sync::OnceCell;
 
 use self::cache::SchemaCache;
 use self::confirmation::Confirmations;
-use crate::admin::schemas::web::WebRegistry;
-use crate::config::schemas::{
-    OWNER, PINNED, REPLICATION_FACTOR, SchemaRules, TOPIC, initial_options,
-};
-use crate::coordinator::driver::{Coordinator, Options};
-use crate::coordinator::schemas::read::{self, no_schema};
-use crate::coordinator::schemas::request::{Change, Read, Request, Route, View, route};
-use crate::coordinator::schemas::{Counts, FIRST_OWNER, Registry, access};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
-use crate::metadata::authorizer::Access;
-use crate::metadata::delta::MetadataDelta;
-use crate::metadata::image::{ConfigResource, MetadataImage};
-use crate::metrics::Counter;
-use crate::metrics::exposition::Exposition;
-use crate::partition::led_partition::LedPartition;
 use crate::peers::cluster::ClusterView;
 use crate::peers::on_demand::OnDemandTopics;
 use crate::peers::peer_call::{PeerCall, PeerReply, SchemaCall, SchemaUser};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::create_topics_request::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
-};
-use crate::protocol::records::compression::Codec;
-use crate::protocol::wire::Text;
-use crate::schema::content::SchemaKey;
-use crate::schema::rest::{Call, Error, Method, Reply, code};
-use crate::security::acl::Operation;
-use crate::security::principal::Principal;
-use crate::types::bound::Bound;
-use crate::types::{NodeId, TopicId};
 
 mod cache;
 mod confirmation;

@@ -4,24 +4,25 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::NodeId;
+use ottla_base::types::bound::Bound;
+use ottla_client::client::pool::ConnectionPool;
+use ottla_config::config::broker::BrokerConfig;
+use ottla_coordinator::driver::{Coordinator, Options};
+use ottla_coordinator::runtime::partition_of;
+use ottla_coordinator::share::state::Summary;
+use ottla_coordinator::share::{ShareKey, ShareStateConfig, ShareStates, TOPIC};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::wire::Request;
+use ottla_storage::partition::led_partition::LedPartition;
+
 use self::calls::{Batched, Delete, Read, StateCall, Summarize, Write};
-use crate::client::pool::ConnectionPool;
-use crate::config::broker::BrokerConfig;
 use crate::coordination::coordinators::{Coordinators, compression};
-use crate::coordinator::driver::{Coordinator, Options};
-use crate::coordinator::runtime::partition_of;
-use crate::coordinator::share::state::Summary;
-use crate::coordinator::share::{ShareKey, ShareStateConfig, ShareStates, TOPIC};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
-use crate::partition::led_partition::LedPartition;
 use crate::peers::batched_calls::BatchedCalls;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::wire::Request;
-use crate::types::NodeId;
-use crate::types::bound::Bound;
 
 pub(crate) mod calls;
 

@@ -5,31 +5,32 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::config::broker::BrokerConfig;
-use crate::coordination::coordinators::Coordinators;
-use crate::coordinator::driver::{Coordinator, Options, Uncommitted};
-use crate::coordinator::runtime::partition_of;
-use crate::coordinator::transaction::partitions::AddPartitions;
-use crate::coordinator::transaction::state::EPOCHS_RAISED_SINCE;
-use crate::coordinator::transaction::{
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::ProducerId;
+use ottla_base::types::bound::Bound;
+use ottla_config::config::broker::BrokerConfig;
+use ottla_coordinator::driver::{Coordinator, Options, Uncommitted};
+use ottla_coordinator::runtime::partition_of;
+use ottla_coordinator::transaction::partitions::AddPartitions;
+use ottla_coordinator::transaction::state::EPOCHS_RAISED_SINCE;
+use ottla_coordinator::transaction::{
     self, Refusal, TopicPartitions, TransactionConfig, TransactionContext, Transactions,
 };
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
-use crate::partition::led_partition::LedPartition;
-use crate::peers::batched_calls::BatchedCall;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::add_partitions_to_txn_request::{
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::add_partitions_to_txn_request::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
 };
-use crate::protocol::messages::add_partitions_to_txn_response::{
+use ottla_protocol::messages::add_partitions_to_txn_response::{
     AddPartitionsToTxnResponse, AddPartitionsToTxnResult,
 };
-use crate::protocol::records::compression::Compression;
-use crate::protocol::wire::Text;
-use crate::types::ProducerId;
-use crate::types::bound::Bound;
+use ottla_protocol::records::compression::Compression;
+use ottla_protocol::wire::Text;
+use ottla_storage::partition::led_partition::LedPartition;
+
+use crate::coordination::coordinators::Coordinators;
+use crate::peers::batched_calls::BatchedCall;
 
 pub type TransactionCoordinator = Coordinator<Transactions, LedPartition>;
 

@@ -9,36 +9,36 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::bound::Bound;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::retry_warning::RetryWarning;
+use ottla_base::types::{Instant, NodeId, Offset};
 use ottla_base::{debug, info, warn};
+use ottla_coordinator::driver::{CoordinatorError, Uncommitted};
+use ottla_coordinator::group::{self, Groups};
+use ottla_coordinator::runtime::WriteError;
+use ottla_coordinator::transaction::{TopicPartitions, Transactions, Work};
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::write_txn_markers_request::{
+    WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
+};
+use ottla_protocol::messages::write_txn_markers_response::{
+    WritableTxnMarkerResult, WriteTxnMarkersResponse,
+};
+use ottla_protocol::wire::Text;
+use ottla_storage::log::append::AppendError;
+use ottla_storage::log::producer_state::ProducerError;
+use ottla_storage::log::txn_marker::TxnMarker;
+use ottla_storage::partition::led_partition::LedPartition;
+use ottla_storage::partition::produce::ProduceError;
 use tokio::sync::oneshot;
 
 use crate::coordination::coordinators::Coordinators;
-use crate::coordinator::driver::{CoordinatorError, Uncommitted};
-use crate::coordinator::group::{self, Groups};
-use crate::coordinator::runtime::WriteError;
-use crate::coordinator::transaction::{TopicPartitions, Transactions, Work};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::log::append::AppendError;
-use crate::log::producer_state::ProducerError;
-use crate::log::txn_marker::TxnMarker;
-use crate::metadata::image::MetadataImage;
-use crate::partition::led_partition::LedPartition;
-use crate::partition::produce::ProduceError;
 use crate::peers::batched_calls::BatchedCall;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::write_txn_markers_request::{
-    WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
-};
-use crate::protocol::messages::write_txn_markers_response::{
-    WritableTxnMarkerResult, WriteTxnMarkersResponse,
-};
-use crate::protocol::wire::Text;
 use crate::to_code::ToCode;
-use crate::types::bound::Bound;
-use crate::types::cold::ColdCollect;
-use crate::types::retry_warning::RetryWarning;
-use crate::types::{Instant, NodeId, Offset};
 
 const LOG_TARGET: &str = "ottla::broker::txn_markers";
 

@@ -8,18 +8,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::{Branches, Env};
+use ottla_base::types::Instant;
+use ottla_base::types::bound::Bound;
+use ottla_base::types::retry_warning::RetryWarning;
 use ottla_base::{debug, info, warn};
+use ottla_client::client::CallError;
+use ottla_client::client::pool::{ConnectionPool, Peer};
+use ottla_protocol::wire::{EncodeError, Request};
 use tokio::sync::oneshot;
-
-use crate::client::CallError;
-use crate::client::pool::{ConnectionPool, Peer};
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
-use crate::env::{Branches, Env};
-use crate::protocol::wire::{EncodeError, Request};
-use crate::types::Instant;
-use crate::types::bound::Bound;
-use crate::types::retry_warning::RetryWarning;
 
 const LOG_TARGET: &str = "ottla::broker::batched_calls";
 
@@ -250,10 +249,11 @@ impl<C: BatchedCall> Queue<C> {
 
 #[cfg(test)]
 mod tests {
+    use ottla_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTransaction;
+    use ottla_protocol::wire::Text;
+
     use super::*;
     use crate::coordination::transactions::JoinCall;
-    use crate::protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTransaction;
-    use crate::protocol::wire::Text;
 
     type Sent = Option<(u8, Vec<String>)>;
 

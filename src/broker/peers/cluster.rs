@@ -5,25 +5,25 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::shards::Shards;
+use ottla_base::types::{BrokerEpoch, Instant, NodeId};
+use ottla_client::client::CallError;
+use ottla_client::client::connection::Connection;
+use ottla_client::client::pool::{ConnectionPool, Peer};
+use ottla_config::config::settings::Settings;
+use ottla_controller::controller::handle::ControllerHandle;
+use ottla_controller::controller::replication_factor;
+use ottla_controller::quorum::driver::Quorum;
+use ottla_metadata::handle::MetadataHandle;
+use ottla_metadata::image::MetadataImage;
+use ottla_security::budget::{Budget, Spender};
+use ottla_security::codec_memory::CodecMemory;
 
-use crate::client::CallError;
-use crate::client::connection::Connection;
-use crate::client::pool::{ConnectionPool, Peer};
-use crate::config::settings::Settings;
-use crate::controller::handle::ControllerHandle;
-use crate::controller::replication_factor;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
-use crate::env::shards::Shards;
-use crate::metadata::handle::MetadataHandle;
-use crate::metadata::image::MetadataImage;
 use crate::peers::contacts::Contacts;
 use crate::peers::turns::Turns;
-use crate::quorum::driver::Quorum;
-use crate::security::budget::{Budget, Spender};
-use crate::security::codec_memory::CodecMemory;
-use crate::types::{BrokerEpoch, Instant, NodeId};
 
 pub struct ClusterView {
     pub env: DynEnv,

@@ -5,15 +5,14 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-
-use crate::metadata::delta::{MetadataDelta, PartitionChange};
-use crate::metadata::image::MetadataImage;
-use crate::metadata::map::CowMap;
-use crate::metadata::topic::LeaderRecoveryState;
-use crate::metrics::Counter;
-use crate::metrics::histogram::Histogram;
-use crate::protocol::api::ApiKey;
-use crate::types::{NodeId, TopicId};
+use ottla_base::metrics::Counter;
+use ottla_base::metrics::histogram::Histogram;
+use ottla_base::types::{NodeId, TopicId};
+use ottla_metadata::delta::{MetadataDelta, PartitionChange};
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::map::CowMap;
+use ottla_metadata::topic::LeaderRecoveryState;
+use ottla_protocol::api::ApiKey;
 
 /// Above the code of every API.
 const API_CODES: usize = 96;

@@ -6,26 +6,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::Instant;
+use ottla_base::types::bound::Bound;
 use ottla_base::{debug, warn};
-
-use crate::client::envelope::Caller;
-use crate::config::quorum::sign_of_other_nodes;
-use crate::config::replicas::{FACTOR, FULL_FACTOR, MIN_ISR, own_factor_option};
-use crate::config::settings::Settings;
-use crate::controller::mutation_quota::OverQuota;
-use crate::controller::request::Requester;
-use crate::coordinator::{group, share, transaction};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::metadata::topic::Topic;
-use crate::peers::cluster::ClusterView;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::create_topics_request::{
+use ottla_client::client::envelope::Caller;
+use ottla_config::config::quorum::sign_of_other_nodes;
+use ottla_config::config::replicas::{FACTOR, FULL_FACTOR, MIN_ISR, own_factor_option};
+use ottla_config::config::settings::Settings;
+use ottla_controller::controller::mutation_quota::OverQuota;
+use ottla_controller::controller::request::Requester;
+use ottla_coordinator::{group, share, transaction};
+use ottla_metadata::topic::Topic;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::create_topics_request::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
-use crate::protocol::wire::Text;
-use crate::types::Instant;
-use crate::types::bound::Bound;
+use ottla_protocol::wire::Text;
+
+use crate::peers::cluster::ClusterView;
 
 const LOG_TARGET: &str = "ottla::broker::on_demand";
 

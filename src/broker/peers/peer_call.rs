@@ -6,25 +6,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_admin::groups::lag::beginnings::Reader;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicIdPartition};
+use ottla_client::client::pool::Peer;
+use ottla_client::client::{CallError, check_error_code};
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::messages::allocate_producer_ids_request::AllocateProducerIdsRequest;
+use ottla_protocol::messages::envelope_request::EnvelopeRequest;
+use ottla_schema::schema::content::{Resolved, SchemaKey};
+use ottla_schema::schema::rest;
+use ottla_storage::partition::corruption::ReplicaExcerpt;
+use ottla_storage::partition::next_record::NextRecord;
+use ottla_storage::remote::catalog::Catalog;
+use ottla_storage::remote::deletion::Thinning;
+use ottla_storage::remote::point::{PartitionPoint, PointId};
 use serde::{Deserialize, Serialize};
 
-use crate::admin::groups::lag::beginnings::Reader;
-use crate::client::pool::Peer;
-use crate::client::{CallError, check_error_code};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::metadata::image::MetadataImage;
-use crate::partition::corruption::ReplicaExcerpt;
-use crate::partition::next_record::NextRecord;
 use crate::peers::cluster::ClusterView;
-use crate::protocol::messages::allocate_producer_ids_request::AllocateProducerIdsRequest;
-use crate::protocol::messages::envelope_request::EnvelopeRequest;
-use crate::remote::catalog::Catalog;
-use crate::remote::deletion::Thinning;
-use crate::remote::point::{PartitionPoint, PointId};
-use crate::schema::content::{Resolved, SchemaKey};
-use crate::schema::rest;
-use crate::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicIdPartition};
 
 /// No request of Kafka begins so. The digit is the version of `PeerCall` and `PeerReply`.
 pub(crate) const PEER_MARK: &[u8] = b"\xff\xffbroker1";

@@ -1,9 +1,9 @@
 //! Runs long work for a peer within its share of the threads.
 
-use crate::env::Env;
-use crate::env::erased::DynEnv;
-use crate::security::budget::{Budget, Spender};
-use crate::security::codec_memory::CodecMemory;
+use ottla_base::env::Env;
+use ottla_base::env::erased::DynEnv;
+use ottla_security::budget::{Budget, Spender};
+use ottla_security::codec_memory::CodecMemory;
 
 /// The threads of one budget, as one peer may use them.
 pub struct Turns<'a> {

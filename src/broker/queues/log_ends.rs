@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::mpsc;
-
-use crate::client::fetch::LATEST;
-use crate::env::Env;
-use crate::partition::list_offsets::ListOffsetsParams;
-use crate::protocol::messages::list_offsets_request::{
+use ottla_base::env::Env;
+use ottla_base::types::{LeaderEpoch, NodeId, TopicId, TopicIdPartition};
+use ottla_client::client::fetch::LATEST;
+use ottla_protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
-use crate::protocol::wire::Text;
+use ottla_protocol::wire::Text;
+use ottla_storage::partition::list_offsets::ListOffsetsParams;
+use tokio::sync::mpsc;
+
 use crate::queues::Queues;
-use crate::types::{LeaderEpoch, NodeId, TopicId, TopicIdPartition};
 
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(2);
 

@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::TopicIdPartition;
+use ottla_base::types::cold::ColdCollect;
+use ottla_coordinator::driver::Uncommitted;
+use ottla_coordinator::group::share::state::{StateChange, StateOutcome};
+use ottla_coordinator::group::{GroupContext, GroupError, Groups};
+use ottla_coordinator::share::ShareKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::wire::Text;
+use ottla_storage::partition::led_partition::LedPartition;
 use tokio::sync::oneshot;
 
 use crate::coordination::share_state::{self, Initialize};
-use crate::coordinator::driver::Uncommitted;
-use crate::coordinator::group::share::state::{StateChange, StateOutcome};
-use crate::coordinator::group::{GroupContext, GroupError, Groups};
-use crate::coordinator::share::ShareKey;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::partition::led_partition::LedPartition;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::wire::Text;
 use crate::queues::{Queues, log_ends};
-use crate::types::TopicIdPartition;
-use crate::types::cold::ColdCollect;
 
 /// An operator's request waits so long for an earlier change of its group. Then the client repeats it.
 const BUSY_WAIT_MAX: Duration = Duration::from_secs(2);

@@ -5,10 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use ottla_base::types::{Instant, TopicIdPartition};
+use ottla_protocol::wire::Text;
 use tokio::sync::oneshot;
-
-use crate::protocol::wire::Text;
-use crate::types::{Instant, TopicIdPartition};
 
 /// The epochs of the first and of the last request.
 pub(crate) const OPEN: i32 = 0;
@@ -213,9 +212,10 @@ impl ShareSessions {
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::types::TopicId;
+
     use super::ShareSessionError::*;
     use super::*;
-    use crate::types::TopicId;
 
     fn member(id: &str) -> Member {
         Member { group: "g".into(), id: Text::new(id) }

@@ -8,18 +8,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Notify;
-
-use crate::metadata::topic::{DIRECTORY_LOST, PartitionRegistration, Topic};
-use crate::peers::cluster::ClusterView;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::list_offsets_request::{
+use ottla_base::types::{NodeId, TopicId};
+use ottla_metadata::topic::{DIRECTORY_LOST, PartitionRegistration, Topic};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
-use crate::protocol::wire::Text;
-use crate::storage::Storage;
-use crate::storage::open::LogToOpen;
-use crate::types::{NodeId, TopicId};
+use ottla_protocol::wire::Text;
+use ottla_storage::storage::Storage;
+use ottla_storage::storage::open::LogToOpen;
+use tokio::sync::Notify;
+
+use crate::peers::cluster::ClusterView;
 
 /// How long a peer may take to say whether its replica is whole.
 const ANSWER_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -118,8 +118,9 @@ impl ReplicaRepair {
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::types::DirectoryId;
+
     use super::*;
-    use crate::types::DirectoryId;
 
     fn partition(leader: Option<i32>, isr: &[i32], elr: &[i32]) -> PartitionRegistration {
         let ids = |ids: &[i32]| ids.iter().copied().map(NodeId).collect();

@@ -11,23 +11,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::env::clock::Clock;
+use ottla_base::env::{Branches, Env};
+use ottla_base::types::bound::Bound;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::retry_warning::RetryWarning;
+use ottla_base::types::{DirectoryId, NodeId, TopicId, Uuid};
 use ottla_base::warn;
-
-use crate::env::clock::Clock;
-use crate::env::{Branches, Env};
-use crate::metadata::record::MetadataVersion;
-use crate::metadata::topic::{
+use ottla_metadata::record::MetadataVersion;
+use ottla_metadata::topic::{
     DIRECTORY_LOST, DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED, PartitionRegistration,
 };
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::assign_replicas_to_dirs_request::{
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::assign_replicas_to_dirs_request::{
     AssignReplicasToDirsRequest, DirectoryData, PartitionData, TopicData,
 };
+
 use crate::replication::damaged_replicas::{ReplicaRepair, is_replaceable};
-use crate::types::bound::Bound;
-use crate::types::cold::ColdCollect;
-use crate::types::retry_warning::RetryWarning;
-use crate::types::{DirectoryId, NodeId, TopicId, Uuid};
 
 const LOG_TARGET: &str = "ottla::broker::directory_assignments";
 

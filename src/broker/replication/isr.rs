@@ -7,22 +7,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::env::clock::Clock;
+use ottla_base::env::{Branches, Env};
+use ottla_base::types::bound::Bound;
+use ottla_base::types::retry_warning::RetryWarning;
+use ottla_base::types::{LeaderEpoch, NodeId, TopicIdPartition};
 use ottla_base::{debug, warn};
-
-use crate::env::clock::Clock;
-use crate::env::{Branches, Env};
-use crate::partition::Partition;
-use crate::partition::replica::{IsrProposal, IsrProposalResult};
-use crate::peers::cluster::ClusterView;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::alter_partition_request::{
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::alter_partition_request::{
     self, AlterPartitionRequest, BrokerState, TopicData,
 };
-use crate::protocol::messages::alter_partition_response::{self, AlterPartitionResponse};
-use crate::storage::Storage;
-use crate::types::bound::Bound;
-use crate::types::retry_warning::RetryWarning;
-use crate::types::{LeaderEpoch, NodeId, TopicIdPartition};
+use ottla_protocol::messages::alter_partition_response::{self, AlterPartitionResponse};
+use ottla_storage::partition::Partition;
+use ottla_storage::partition::replica::{IsrProposal, IsrProposalResult};
+use ottla_storage::storage::Storage;
+
+use crate::peers::cluster::ClusterView;
 
 const LOG_TARGET: &str = "ottla::broker::isr";
 
@@ -218,9 +218,10 @@ fn read_result(partition: &alter_partition_response::PartitionData) -> IsrPropos
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::types::TopicId;
+    use ottla_protocol::messages::alter_partition_response::{PartitionData, TopicData};
+
     use super::*;
-    use crate::protocol::messages::alter_partition_response::{PartitionData, TopicData};
-    use crate::types::TopicId;
 
     /// No metadata follows a refusal. A leader that missed it would wait for the refused replica for ever.
     #[test]

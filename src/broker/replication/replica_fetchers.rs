@@ -15,7 +15,29 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::task::Context;
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::counter::Counter;
+use ottla_base::env::nonblocking::{NodeGuard, NodeMutex};
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::partition_map::PartitionMap;
+use ottla_base::types::retry_warning::RetryWarning;
+use ottla_base::types::{NodeId, Offset, TopicIdPartition};
 use ottla_base::{debug, info, warn};
+use ottla_client::client::CallError;
+use ottla_client::client::pool::Peer;
+use ottla_config::config::settings::Settings;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::fetch_request::{
+    FetchPartition, FetchRequest, ReplicaState, Unsynced,
+};
+use ottla_protocol::messages::fetch_response::FetchResponse;
+use ottla_protocol::wire::Request;
+use ottla_storage::partition::Partition;
+use ottla_storage::partition::follower::ReplicaFetch;
+use ottla_storage::partition::replication::ReplicaTruncation;
+use ottla_storage::storage::Storage;
+use ottla_storage::storage::throttle::ReplicationThrottle;
 use tokio::sync::Notify;
 
 use self::backlog::{Backlog, BacklogLimits, Demand, Round, Step};
@@ -27,30 +49,8 @@ use self::response::{
 };
 use self::session::FollowerSession;
 use self::syncing::{Acknowledgements, Ahead};
-use crate::client::CallError;
-use crate::client::pool::Peer;
-use crate::config::settings::Settings;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::counter::Counter;
-use crate::env::nonblocking::{NodeGuard, NodeMutex};
-use crate::partition::Partition;
-use crate::partition::follower::ReplicaFetch;
-use crate::partition::replication::ReplicaTruncation;
 use crate::peers::cluster::ClusterView;
 use crate::peers::meters::Meters;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::fetch_request::{
-    FetchPartition, FetchRequest, ReplicaState, Unsynced,
-};
-use crate::protocol::messages::fetch_response::FetchResponse;
-use crate::protocol::wire::Request;
-use crate::storage::Storage;
-use crate::storage::throttle::ReplicationThrottle;
-use crate::types::cold::ColdCollect;
-use crate::types::partition_map::PartitionMap;
-use crate::types::retry_warning::RetryWarning;
-use crate::types::{NodeId, Offset, TopicIdPartition};
 
 mod apply;
 mod backlog;

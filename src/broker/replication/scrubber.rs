@@ -8,18 +8,19 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use crate::config::safeguards::Safeguards;
-use crate::directory::LogDirectory;
-use crate::directory::metadata_offset::scrub_pass::ScrubPass;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::partition::Partition;
-use crate::partition::corruption::ScrubCursor;
-use crate::partition::indexes::IndexScrub;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::bound::Bound;
+use ottla_base::types::{Offset, TopicIdPartition};
+use ottla_config::config::safeguards::Safeguards;
+use ottla_storage::directory::LogDirectory;
+use ottla_storage::directory::metadata_offset::scrub_pass::ScrubPass;
+use ottla_storage::partition::Partition;
+use ottla_storage::partition::corruption::ScrubCursor;
+use ottla_storage::partition::indexes::IndexScrub;
+use ottla_storage::storage::Storage;
+
 use crate::peers::cluster::ClusterView;
-use crate::storage::Storage;
-use crate::types::bound::Bound;
-use crate::types::{Offset, TopicIdPartition};
 
 /// A small segment costs a seek all the same.
 const STEP_COST_MIN: u64 = 64 << 10;

@@ -12,27 +12,29 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::store::{PutCondition, StoreError};
+use ottla_base::metrics::exposition::Exposition;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::retry_warning::RetryWarning;
+use ottla_base::types::{NodeId, TopicIdPartition};
 use ottla_base::warn;
+use ottla_config::config::lifetimes;
+use ottla_metadata::image::MetadataImage;
+use ottla_storage::log::parallel::try_at_once;
+use ottla_storage::remote::bucket::{Bucket, RemoteError};
+use ottla_storage::remote::catalog::Catalog;
+use ottla_storage::remote::format::{ObjectId, PACKS, Stored, point_key};
+use ottla_storage::remote::point::{
+    PartitionPoint, PointId, REACH_MAX, RestorePoint, StoredMetadata,
+};
 
-use crate::config::lifetimes;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::store::{PutCondition, StoreError};
-use crate::log::parallel::try_at_once;
-use crate::metadata::image::MetadataImage;
-use crate::metrics::exposition::Exposition;
 use crate::peers::cluster::ClusterView;
 use crate::peers::peer_call::{BackupCall, PeerCall, PeerReply};
-use crate::remote::bucket::{Bucket, RemoteError};
-use crate::remote::catalog::Catalog;
-use crate::remote::format::{ObjectId, PACKS, Stored, point_key};
-use crate::remote::point::{PartitionPoint, PointId, REACH_MAX, RestorePoint, StoredMetadata};
 use crate::tiers::backup::audit::PackDamage;
 use crate::tiers::backup::on_request::PointRequests;
 use crate::tiers::tiering::{TierError, Tiering};
-use crate::types::cold::ColdCollect;
-use crate::types::retry_warning::RetryWarning;
-use crate::types::{NodeId, TopicIdPartition};
 
 mod audit;
 mod on_request;

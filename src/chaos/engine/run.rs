@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use ottla_admin::groups::Kind;
-use ottla_admin::{self as admin, transactions};
+use ottla_admin::transactions;
 use ottla_base::types::Instant;
 use ottla_os::TokioEnv;
 use ottla_protocol::records::record::Record;
@@ -439,7 +439,7 @@ impl<'a> Run<'a> {
 
     /// Asks the cluster which inputs are committed. Returns whether all are, and all records of the other topics that
     /// the program consumes: their outputs may still be under way.
-    async fn read_commits(&mut self) -> Result<bool, admin::Error> {
+    async fn read_commits(&mut self) -> Result<bool, ottla_admin::Error> {
         let mut groups = self.progress.groups.clone();
         for (group, topics) in self.baseline.iter().flat_map(|baseline| &baseline.groups) {
             groups.entry(group.clone()).and_modify(|known| known.extend(topics.iter().cloned()));

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::hash::Hasher;
 use std::sync::Arc;
 
+use ottla_base::types::Instant;
 use siphasher::sip::SipHasher13;
 
 use super::{ConnectionId, Target};
 use crate::fault::{Action, Fault, Moment, Point, Until};
 use crate::history::{Call, Delivery, Event, Place, Position, ProcessNumber, Produce};
-use crate::types::Instant;
 
 pub(super) struct Armed {
     pub number: usize,

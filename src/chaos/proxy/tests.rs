@@ -1,19 +1,20 @@
 //! The proxy between a scripted client and a scripted broker.
 
-use super::*;
-use crate::fault::{Point, Trigger};
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::frame::{RequestFrame, decode_response, encode_request, encode_response};
-use crate::protocol::messages::produce_request::{
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::frame::{RequestFrame, decode_response, encode_request, encode_response};
+use ottla_protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
-use crate::protocol::messages::produce_response::{
+use ottla_protocol::messages::produce_response::{
     PartitionProduceResponse, ProduceResponse, TopicProduceResponse,
 };
-use crate::protocol::messages::sasl_handshake_request::SaslHandshakeRequest;
-use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
-use crate::protocol::wire::writer::Writer;
+use ottla_protocol::messages::sasl_handshake_request::SaslHandshakeRequest;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use ottla_protocol::wire::writer::Writer;
+
+use super::*;
+use crate::fault::{Point, Trigger};
 
 const VERSION: i16 = 9;
 const FIRST: ConnectionId = ConnectionId(1);

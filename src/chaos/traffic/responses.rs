@@ -3,32 +3,32 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use ottla_admin::groups::Kind;
+use ottla_base::types::TopicId;
+use ottla_client::client::aborted::AbortedTransactions;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::consumer_group_heartbeat_response::ConsumerGroupHeartbeatResponse;
+use ottla_protocol::messages::consumer_protocol_assignment::ConsumerProtocolAssignment;
+use ottla_protocol::messages::end_txn_response::EndTxnResponse;
+use ottla_protocol::messages::fetch_response::FetchResponse;
+use ottla_protocol::messages::join_group_response::JoinGroupResponse;
+use ottla_protocol::messages::metadata_response::MetadataResponse;
+use ottla_protocol::messages::offset_commit_response::OffsetCommitResponse;
+use ottla_protocol::messages::produce_response::ProduceResponse;
+use ottla_protocol::messages::response_header::ResponseHeader;
+use ottla_protocol::messages::share_acknowledge_response::ShareAcknowledgeResponse;
+use ottla_protocol::messages::share_fetch_response::ShareFetchResponse;
+use ottla_protocol::messages::share_group_heartbeat_response::ShareGroupHeartbeatResponse;
+use ottla_protocol::messages::streams_group_heartbeat_response::StreamsGroupHeartbeatResponse;
+use ottla_protocol::messages::sync_group_response::SyncGroupResponse;
+use ottla_protocol::messages::txn_offset_commit_response::TxnOffsetCommitResponse;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::wire::reader::Reader;
+use ottla_protocol::wire::{DecodeError, Message, Text};
 
 use super::{DECOMPRESSED_BYTES_MAX, Header, Memory, Request, Traffic, batches};
-use crate::admin::groups::Kind;
-use crate::client::aborted::AbortedTransactions;
 use crate::history::{Call, DeliveredRecord, Delivery, Event, Place, Reply};
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::consumer_group_heartbeat_response::ConsumerGroupHeartbeatResponse;
-use crate::protocol::messages::consumer_protocol_assignment::ConsumerProtocolAssignment;
-use crate::protocol::messages::end_txn_response::EndTxnResponse;
-use crate::protocol::messages::fetch_response::FetchResponse;
-use crate::protocol::messages::join_group_response::JoinGroupResponse;
-use crate::protocol::messages::metadata_response::MetadataResponse;
-use crate::protocol::messages::offset_commit_response::OffsetCommitResponse;
-use crate::protocol::messages::produce_response::ProduceResponse;
-use crate::protocol::messages::response_header::ResponseHeader;
-use crate::protocol::messages::share_acknowledge_response::ShareAcknowledgeResponse;
-use crate::protocol::messages::share_fetch_response::ShareFetchResponse;
-use crate::protocol::messages::share_group_heartbeat_response::ShareGroupHeartbeatResponse;
-use crate::protocol::messages::streams_group_heartbeat_response::StreamsGroupHeartbeatResponse;
-use crate::protocol::messages::sync_group_response::SyncGroupResponse;
-use crate::protocol::messages::txn_offset_commit_response::TxnOffsetCommitResponse;
-use crate::protocol::records::batch::Batch;
-use crate::protocol::wire::reader::Reader;
-use crate::protocol::wire::{DecodeError, Message, Text};
-use crate::types::TopicId;
 
 #[derive(Default)]
 pub(crate) struct Response {

@@ -7,15 +7,15 @@ use ottla_storage::remote::catalog::{CATALOG_KEY, Catalog};
 use ottla_storage::remote::format::manifest_key;
 use ottla_storage::remote::identity::IDENTITY_KEY;
 use ottla_storage::remote::point::RestorePoint;
+use ottla_tools::failure::Failure;
+use ottla_tools::progress;
+use ottla_tools::refusal::{CONFLICT, PARTLY_DONE};
+use ottla_tools::table::Printer;
 use serde_json::json;
 
 use super::not_found;
 use super::source::{Store, choice_failure, time};
 use crate::backup::store_failure;
-use crate::failure::Failure;
-use crate::progress;
-use crate::refusal::{CONFLICT, PARTLY_DONE};
-use crate::table::Printer;
 
 #[derive(Args, Clone, Debug)]
 pub struct Repair {

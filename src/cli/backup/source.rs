@@ -9,13 +9,13 @@ use ottla_os::TokioEnv;
 use ottla_server::server::restore::choice::{ChoiceError, Points, Reporter, Selector, Wanted};
 use ottla_storage::remote::bucket::Bucket;
 use ottla_storage::remote::point_reader::PointReader;
+use ottla_tools::escape::quoted;
+use ottla_tools::failure::Failure;
+use ottla_tools::refusal::CONFLICT;
+use ottla_tools::{output, position, progress};
 
 use crate::backup::{not_found, store_failure};
-use crate::escape::quoted;
-use crate::failure::Failure;
-use crate::refusal::CONFLICT;
 use crate::storage::Configuration;
-use crate::{output, position, progress};
 
 #[derive(Args, Clone, Debug)]
 pub struct Store {

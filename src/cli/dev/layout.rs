@@ -12,10 +12,10 @@ use ottla_config::config::environment::{CLUSTER_ID_VARIABLES, option_name};
 use ottla_config::config::schemas;
 use ottla_os::private;
 use ottla_storage::directory::meta_properties::{self, MetaProperties};
+use ottla_tools::failure::Failure;
+use ottla_tools::refusal::CONFLICT;
 
 use super::Arguments;
-use crate::failure::Failure;
-use crate::refusal::CONFLICT;
 use crate::security::{self, Setup};
 
 /// The number of nodes in a new directory, without `--nodes`.

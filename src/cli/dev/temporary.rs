@@ -17,16 +17,16 @@ use ottla_chaos::proxy::Stage;
 use ottla_os::TokioEnv;
 use ottla_os::sys::NATIVE;
 use ottla_server::Cluster;
+use ottla_tools::escape::visible;
+use ottla_tools::failure::Failure;
+use ottla_tools::output;
+use ottla_tools::refusal::INCONCLUSIVE;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::Arguments;
 use super::layout::NODES;
-use crate::escape::visible;
-use crate::failure::Failure;
-use crate::output;
-use crate::refusal::INCONCLUSIVE;
 
 const TICK: Duration = Duration::from_millis(10);
 /// For the command to end by itself after a signal.

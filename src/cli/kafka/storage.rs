@@ -1,10 +1,10 @@
 //! `kafka-storage`: `ottla storage` has its flags, so only the problems are printed in another way.
 
 use clap::{ArgMatches, Args, Subcommand};
+use ottla_tools::failure::Failure;
 
 use super::error::Error;
 use super::{arguments, print_line};
-use crate::failure::Failure;
 use crate::storage::{self, Configuration, Format};
 
 #[derive(Args, Debug)]

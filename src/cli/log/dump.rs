@@ -12,18 +12,18 @@ use ottla_protocol::records::control::ControlType;
 use ottla_protocol::records::record::Record;
 use ottla_schema::schema::decoder::Decoded;
 use ottla_storage::directory::name::METADATA_LOG;
+use ottla_tools::decoding::Decoding;
+use ottla_tools::escape::visible;
+use ottla_tools::failure::Failure;
+use ottla_tools::record_format::JsonBytes;
+use ottla_tools::registry::RegistryFlags;
+use ottla_tools::table::Printer;
 use serde::Serialize;
 use tokio::runtime::Runtime;
 
 use super::schemas::StoredRegistry;
 use super::segment::{self, DECOMPRESSED_BYTES_MAX, Entry, Reader};
 use super::unreadable;
-use crate::decoding::Decoding;
-use crate::escape::visible;
-use crate::failure::Failure;
-use crate::record_format::JsonBytes;
-use crate::registry::RegistryFlags;
-use crate::table::Printer;
 
 #[derive(Args, Debug)]
 pub struct Arguments {

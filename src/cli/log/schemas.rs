@@ -8,10 +8,10 @@ use ottla_config::config::schemas::TOPIC;
 use ottla_coordinator::runtime::{Record, StateMachine};
 use ottla_coordinator::schemas::Registry as State;
 use ottla_schema::schema::rest::{Call, Reply};
+use ottla_tools::failure::Failure;
 
 use super::segment::{self, DECOMPRESSED_BYTES_MAX, Entry, Reader};
 use super::unreadable;
-use crate::failure::Failure;
 
 pub struct StoredRegistry(State);
 

@@ -9,10 +9,10 @@ use ottla_base::types::cold::ColdSort;
 use ottla_protocol::records::batch::{Batch, BatchError, BatchHeader, HEADER_BYTES};
 use ottla_storage::directory::journal;
 use ottla_storage::directory::name::{LogState, TopicPartition};
+use ottla_tools::failure::Failure;
 use rustix::process::{FlockType, fcntl_getlk};
 
 use super::unreadable;
-use crate::failure::Failure;
 
 /// Above the largest request. A corrupt length must not take the memory.
 const BATCH_BYTES_MAX: u64 = 256 << 20;

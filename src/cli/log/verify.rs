@@ -10,14 +10,14 @@ use ottla_protocol::records::batch::{Batch, BatchError};
 use ottla_storage::directory::name::TopicPartition;
 use ottla_storage::directory::offset_checkpoint::{OffsetCheckpoint, Offsets, parse_offsets};
 use ottla_storage::log::index::OFFSET_ENTRY_BYTES;
+use ottla_tools::failure::Failure;
+use ottla_tools::progress;
+use ottla_tools::refusal::CHECK_FAILED;
+use ottla_tools::table::Printer;
 use serde::Serialize;
 
 use super::segment::{self, DECOMPRESSED_BYTES_MAX, Entry, Log, Reader, base_offset};
 use super::unreadable;
-use crate::failure::Failure;
-use crate::progress;
-use crate::refusal::CHECK_FAILED;
-use crate::table::Printer;
 
 const CORRUPT: &str = "corrupt";
 

@@ -5,10 +5,9 @@ use std::collections::BTreeSet;
 use ottla_base::types::TopicId;
 use ottla_server::server::restore::layout::OFFSET_JUMP;
 use ottla_storage::remote::point_reader::{PointReader, StoredLog};
+use ottla_tools::failure::Failure;
+use ottla_tools::refusal::PARTLY_DONE;
 use serde::Serialize;
-
-use crate::failure::Failure;
-use crate::refusal::PARTLY_DONE;
 
 #[derive(Serialize)]
 pub struct MissingRecords {

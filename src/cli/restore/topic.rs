@@ -6,14 +6,14 @@ use ottla_protocol::error::ErrorCode;
 use ottla_server::server::restore::choice::name_of;
 use ottla_server::server::restore::topic_copy::{CopyError, TopicCopy};
 use ottla_storage::remote::point_reader::PointReader;
+use ottla_tools::failure::Failure;
+use ottla_tools::refusal::{CONFLICT, NOT_FOUND, PARTLY_DONE, failed, refused};
+use ottla_tools::session::Session;
+use ottla_tools::{output, progress};
 use serde_json::json;
 
 use crate::backup::store_failure;
-use crate::failure::Failure;
-use crate::refusal::{CONFLICT, NOT_FOUND, PARTLY_DONE, failed, refused};
 use crate::restore::missing::{damaged_records, fail_if_any, with_remedy};
-use crate::session::Session;
-use crate::{output, progress};
 
 pub async fn find<'a>(
     reader: &'a PointReader,

@@ -2,12 +2,11 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use ottla_tools::failure::Failure;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose,
 };
-
-use crate::failure::Failure;
 
 /// The unit in the subject of every node, and the user that the nodes are.
 pub const NODES: &str = "ottla-nodes";

@@ -10,9 +10,9 @@ use std::{fs, io};
 use ottla_base::types::address::format_address;
 use ottla_config::config::replicas::FACTOR;
 use ottla_config::config::{encoding, properties};
+use ottla_tools::failure::Failure;
 
 use super::{ADMIN_FILE, Address, bootstrap, failed};
-use crate::failure::Failure;
 
 const VOTERS: &str = "controller.quorum.voters";
 const SERVERS: &str = "controller.quorum.bootstrap.servers";

@@ -25,9 +25,8 @@ use ottla_storage::directory::meta_properties::MetaProperties;
 use ottla_storage::directory::name::{LogState, METADATA_TOPIC, TopicPartition};
 use ottla_storage::directory::{from_kafka, offset_checkpoint};
 use ottla_storage::log::old_format;
+use ottla_tools::progress;
 use serde::Serialize;
-
-use crate::progress;
 
 /// The level of 4.0-IV0. A cluster below it may still run Kafka 3.
 const KAFKA_4: MetadataVersion = MetadataVersion(22);

@@ -19,10 +19,10 @@ use ottla_storage::directory::name::{METADATA_LOG, TopicPartition};
 use ottla_storage::directory::preview::{self, LogPreview, Node, Replica};
 use ottla_storage::directory::startup::{self, Copies};
 use ottla_storage::partition::maintenance::log_config;
+use ottla_tools::output;
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 
 use crate::log::metadata::read_image_up_to_break;
-use crate::output;
 
 /// `None` if the directory was closed cleanly, or is in use. `image` is `None` if the metadata log
 /// could not be read to its end.

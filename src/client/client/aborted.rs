@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use crate::protocol::messages::fetch_response::AbortedTransaction;
-use crate::protocol::records::batch::BatchHeader;
-use crate::types::cold::ColdSort;
-use crate::types::{Offset, ProducerId};
+use ottla_base::types::cold::ColdSort;
+use ottla_base::types::{Offset, ProducerId};
+use ottla_protocol::messages::fetch_response::AbortedTransaction;
+use ottla_protocol::records::batch::BatchHeader;
 
 /// The aborted transactions in one response.
 pub struct AbortedTransactions {
@@ -43,9 +43,10 @@ impl AbortedTransactions {
 
 #[cfg(test)]
 mod tests {
+    use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+    use ottla_protocol::records::control::ControlType;
+
     use super::*;
-    use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
-    use crate::protocol::records::control::ControlType;
 
     fn batch(id: i64, at: i64, transactional: bool, marker: Option<ControlType>) -> BatchHeader {
         let mut builder = BatchBuilder::new(BatchOptions {

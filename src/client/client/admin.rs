@@ -3,28 +3,29 @@
 
 use std::collections::BTreeMap;
 
-use super::fetch::leader;
-use super::{CallError, Client, Topic, check_error_code};
-use crate::env::Env;
-use crate::protocol::messages::create_partitions_request::{
+use ottla_base::env::Env;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{Offset, TopicId};
+use ottla_protocol::messages::create_partitions_request::{
     CreatePartitionsRequest, CreatePartitionsTopic,
 };
-use crate::protocol::messages::create_topics_request::{
+use ottla_protocol::messages::create_topics_request::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
-use crate::protocol::messages::delete_records_request::{
+use ottla_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
-use crate::protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
-use crate::protocol::messages::describe_configs_request::{
+use ottla_protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
+use ottla_protocol::messages::describe_configs_request::{
     DescribeConfigsRequest, DescribeConfigsResource,
 };
-use crate::protocol::messages::incremental_alter_configs_request::{
+use ottla_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
-use crate::protocol::wire::Text;
-use crate::types::cold::ColdCollect;
-use crate::types::{Offset, TopicId};
+use ottla_protocol::wire::Text;
+
+use super::fetch::leader;
+use super::{CallError, Client, Topic, check_error_code};
 
 /// Resource types in requests about options.
 pub(super) const TOPIC: i8 = 2;

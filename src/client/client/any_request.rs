@@ -6,13 +6,12 @@
 use std::any::Any;
 
 use bytes::Bytes;
-
-use crate::protocol::api::ApiKey;
-use crate::protocol::frame::{encode_request, read_response};
-use crate::protocol::messages::response_header::ResponseHeader;
-use crate::protocol::wire::reader::Reader;
-use crate::protocol::wire::writer::Writer;
-use crate::protocol::wire::{DecodeError, EncodeError, Request, Text};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::frame::{encode_request, read_response};
+use ottla_protocol::messages::response_header::ResponseHeader;
+use ottla_protocol::wire::reader::Reader;
+use ottla_protocol::wire::writer::Writer;
+use ottla_protocol::wire::{DecodeError, EncodeError, Request, Text};
 
 pub trait AnyRequest: Sync {
     fn api(&self) -> ApiKey;

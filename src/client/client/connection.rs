@@ -7,31 +7,30 @@ use std::io;
 use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::Boxed;
+use ottla_base::env::net::{Conn, Net};
+use ottla_base::env::{ConnOf, Env, ReaderOf, WriterOf};
+use ottla_base::types::address::format_address;
+use ottla_base::types::{Instant, NodeId};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::frame::{correlation_id, decode_response};
+use ottla_protocol::messages::api_versions_request::ApiVersionsRequest;
+use ottla_protocol::messages::api_versions_response::ApiVersionsResponse;
+use ottla_protocol::messages::envelope_request::EnvelopeRequest;
+use ottla_protocol::wire::{Request, Text};
 use tokio::io::{AsyncBufRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 
 use super::any_request::{AnyRequest, AnyResponse};
 use super::login::Login;
 use super::security::ClientSecurity;
 use super::{CallError, ClientOptions, check_error_code, older_brokers};
-use crate::env::clock::Clock;
-use crate::env::erased::Boxed;
-use crate::env::net::{Conn, Net};
-use crate::env::{ConnOf, Env, ReaderOf, WriterOf};
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::frame::{correlation_id, decode_response};
-use crate::protocol::messages::api_versions_request::ApiVersionsRequest;
-use crate::protocol::messages::api_versions_response::ApiVersionsResponse;
-use crate::protocol::messages::envelope_request::EnvelopeRequest;
-use crate::protocol::wire::{Request, Text};
-use crate::types::Instant;
-use crate::types::NodeId;
-use crate::types::address::format_address;
-use std::sync::Arc;
 
 /// The buffer of a response grows in steps of this size, so that a large length field alone allocates little.
 /// A follower's response fits in one, and is neither zeroed nor moved.

@@ -12,6 +12,15 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::{Instant, LeaderEpoch, NodeId, Offset, TopicId};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::fetch_response::FetchResponse;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::record::Record;
+
 use super::aborted::AbortedTransactions;
 use super::fetch::{FetchOptions, FetchTarget, Fetched, FetchedPartition, fetched_partitions};
 use super::fetch_session::request_without_session;
@@ -19,14 +28,6 @@ use super::offsets::{Isolation, PartitionOffsets, Position};
 use super::pool::ConnectionPool;
 use super::retry::Backoff;
 use super::{CallError, Client, Topic, check_error_code};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::fetch_response::FetchResponse;
-use crate::protocol::records::batch::Batch;
-use crate::protocol::records::record::Record;
-use crate::types::{Instant, LeaderEpoch, NodeId, Offset, TopicId};
 
 /// The most bytes of one batch after decompression.
 const DECOMPRESSED_BYTES_MAX: usize = 1 << 30;

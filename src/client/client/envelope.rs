@@ -5,20 +5,20 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::api_versions_request::ApiVersionsRequest;
+use ottla_protocol::messages::default_principal_data::DefaultPrincipalData;
+use ottla_protocol::messages::envelope_request::EnvelopeRequest;
+use ottla_protocol::wire::reader::Reader;
+use ottla_protocol::wire::writer::Writer;
+use ottla_protocol::wire::{Message, Request, Text};
+use ottla_security::principal::Principal;
 
 use super::any_request::{AnyRequest, AnyResponse};
 use super::pool::{ConnectionPool, Peer};
 use super::{CallError, check_error_code};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::api_versions_request::ApiVersionsRequest;
-use crate::protocol::messages::default_principal_data::DefaultPrincipalData;
-use crate::protocol::messages::envelope_request::EnvelopeRequest;
-use crate::protocol::wire::reader::Reader;
-use crate::protocol::wire::writer::Writer;
-use crate::protocol::wire::{Message, Request, Text};
-use crate::security::principal::Principal;
 
 /// Of the principal, as Kafka's default principal builder writes it. It precedes the fields.
 const PRINCIPAL_VERSION: i16 = 0;

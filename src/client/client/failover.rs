@@ -12,17 +12,18 @@ use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::net::Net;
+use ottla_base::types::NodeId;
+use ottla_base::types::address::format_address;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::messages::describe_cluster_request::DescribeClusterRequest;
+
 use super::connection::{Connection, Identity, dial};
 use super::pool::Address;
 use super::security::ClientSecurity;
 use super::{CallError, Client, ClientOptions, check_error_code};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::net::Net;
-use crate::protocol::api::ApiKey;
-use crate::protocol::messages::describe_cluster_request::DescribeClusterRequest;
-use crate::types::NodeId;
-use crate::types::address::format_address;
 
 /// How long an address is tried alone before the next one is tried, too (RFC 8305).
 const HEAD_START: Duration = Duration::from_millis(250);

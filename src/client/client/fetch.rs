@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_base::env::Env;
+use ottla_base::types::{LeaderEpoch, NodeId, Offset, TopicId};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::fetch_request::FetchRequest;
+use ottla_protocol::messages::fetch_response::{AbortedTransaction, FetchResponse};
+use ottla_protocol::messages::list_offsets_request::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+use ottla_protocol::records::batch::{Batch, BatchError};
+use ottla_protocol::wire::{Records, Text};
 
 use super::fetch_session::{FetchSession, request_without_session};
 use super::{CallError, Client, Topic, check_error_code};
-use crate::env::Env;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::fetch_request::FetchRequest;
-use crate::protocol::messages::fetch_response::{AbortedTransaction, FetchResponse};
-use crate::protocol::messages::list_offsets_request::{
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
-};
-use crate::protocol::records::batch::{Batch, BatchError};
-use crate::protocol::wire::{Records, Text};
-use crate::types::{LeaderEpoch, NodeId, Offset, TopicId};
 
 /// Special timestamps of ListOffsets: the first offset, and the end of the log.
 pub const EARLIEST: i64 = -2;

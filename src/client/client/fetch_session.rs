@@ -6,13 +6,14 @@
 
 use std::collections::BTreeMap;
 
-use super::fetch::{FetchOptions, FetchTarget};
-use crate::protocol::messages::fetch_request::{
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{LeaderEpoch, Offset, TopicId};
+use ottla_protocol::messages::fetch_request::{
     FetchPartition, FetchRequest, FetchTopic, ForgottenTopic,
 };
-use crate::protocol::wire::Text;
-use crate::types::cold::ColdCollect;
-use crate::types::{LeaderEpoch, Offset, TopicId};
+use ottla_protocol::wire::Text;
+
+use super::fetch::{FetchOptions, FetchTarget};
 
 const NO_SESSION: i32 = 0;
 const FULL: i32 = 0;

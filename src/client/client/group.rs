@@ -2,20 +2,21 @@
 
 use std::collections::BTreeMap;
 
-use super::offsets::PartitionOffsets;
-use super::{CallError, Client, Topic, check_error_code, read_topic};
-use crate::env::Env;
-use crate::protocol::messages::find_coordinator_request::FindCoordinatorRequest;
-use crate::protocol::messages::metadata_request::MetadataRequestTopic;
-use crate::protocol::messages::offset_commit_request::{
+use ottla_base::env::Env;
+use ottla_base::types::cold::ColdSort;
+use ottla_base::types::{NodeId, TopicId};
+use ottla_protocol::messages::find_coordinator_request::FindCoordinatorRequest;
+use ottla_protocol::messages::metadata_request::MetadataRequestTopic;
+use ottla_protocol::messages::offset_commit_request::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use crate::protocol::messages::offset_fetch_request::{
+use ottla_protocol::messages::offset_fetch_request::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics,
 };
-use crate::protocol::wire::Text;
-use crate::types::cold::ColdSort;
-use crate::types::{NodeId, TopicId};
+use ottla_protocol::wire::Text;
+
+use super::offsets::PartitionOffsets;
+use super::{CallError, Client, Topic, check_error_code, read_topic};
 
 pub mod assignor;
 pub mod member;
@@ -79,7 +80,7 @@ impl<E: Env> Client<E> {
                 check_error_code(partition.error_code)?;
                 // -1 means that there is no committed offset.
                 if partition.committed_offset >= 0 {
-                    let offset = crate::types::Offset(partition.committed_offset);
+                    let offset = ottla_base::types::Offset(partition.committed_offset);
                     offsets.insert(partition.partition_index as u32, offset);
                 }
             }
@@ -139,7 +140,7 @@ impl<E: Env> Client<E> {
 }
 
 fn committed_partition(
-    (&partition, offset): (&u32, &crate::types::Offset),
+    (&partition, offset): (&u32, &ottla_base::types::Offset),
 ) -> OffsetCommitRequestPartition {
     OffsetCommitRequestPartition {
         partition_index: partition as i32,

@@ -6,22 +6,22 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::kerberos::Identity;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::sasl_authenticate_request::SaslAuthenticateRequest;
+use ottla_protocol::messages::sasl_handshake_request::SaslHandshakeRequest;
+use ottla_protocol::wire::Text;
+use ottla_security::sasl::credentials::{Credentials, TokenSource};
+use ottla_security::sasl::scram::{self, Hash, ServerFirst};
+use ottla_security::sasl::{NO_KERBEROS, SettingError, bearer, jwt, kerberos, plain};
+use ottla_security::secret::Secret;
 use tokio::sync::Mutex;
 
 use super::CallError;
 use super::connection::Connection;
 use super::web::{Resource, form_encoded};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::kerberos::Identity;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::sasl_authenticate_request::SaslAuthenticateRequest;
-use crate::protocol::messages::sasl_handshake_request::SaslHandshakeRequest;
-use crate::protocol::wire::Text;
-use crate::security::sasl::credentials::{Credentials, TokenSource};
-use crate::security::sasl::scram::{self, Hash, ServerFirst};
-use crate::security::sasl::{NO_KERBEROS, SettingError, bearer, jwt, kerberos, plain};
-use crate::security::secret::Secret;
 
 /// Credentials, with what is kept from one login for the next.
 #[derive(Debug)]

@@ -3,19 +3,20 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::{NodeId, Offset};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::list_offsets_request::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+use ottla_protocol::messages::metadata_response::MetadataResponseTopic;
+use ottla_protocol::wire::Text;
+
 use super::consumer::READ_COMMITTED;
 use super::fetch::{EARLIEST, EARLIEST_LOCAL, LATEST};
 use super::retry::Backoff;
 use super::{CallError, Client, Topic, check_error_code, read_topic};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::list_offsets_request::{
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
-};
-use crate::protocol::messages::metadata_response::MetadataResponseTopic;
-use crate::protocol::wire::Text;
-use crate::types::{NodeId, Offset};
 
 /// How often `describe_with_ranges` asks, while some leader gives no offsets. This outlasts an election.
 const DESCRIBE_ATTEMPTS_MAX: u32 = 4;

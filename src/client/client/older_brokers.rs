@@ -3,21 +3,22 @@
 //! Callers build the newest form of a request, and read the newest form of its response. The
 //! connection converts both, because only it knows the version. Pure.
 
-use super::any_request::{AnyRequest, AnyResponse};
-use crate::protocol::api::ApiKey;
-use crate::protocol::messages::delete_topics_request::DeleteTopicsRequest;
-use crate::protocol::messages::fetch_request::FetchRequest;
-use crate::protocol::messages::find_coordinator_request::FindCoordinatorRequest;
-use crate::protocol::messages::find_coordinator_response::{Coordinator, FindCoordinatorResponse};
-use crate::protocol::messages::offset_fetch_request::{
+use ottla_base::types::TopicId;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::messages::delete_topics_request::DeleteTopicsRequest;
+use ottla_protocol::messages::fetch_request::FetchRequest;
+use ottla_protocol::messages::find_coordinator_request::FindCoordinatorRequest;
+use ottla_protocol::messages::find_coordinator_response::{Coordinator, FindCoordinatorResponse};
+use ottla_protocol::messages::offset_fetch_request::{
     OffsetFetchRequest, OffsetFetchRequestTopic, OffsetFetchRequestTopics,
 };
-use crate::protocol::messages::offset_fetch_response::{
+use ottla_protocol::messages::offset_fetch_response::{
     OffsetFetchResponse, OffsetFetchResponseGroup, OffsetFetchResponsePartition,
     OffsetFetchResponsePartitions, OffsetFetchResponseTopic, OffsetFetchResponseTopics,
 };
-use crate::protocol::wire::Text;
-use crate::types::TopicId;
+use ottla_protocol::wire::Text;
+
+use super::any_request::{AnyRequest, AnyResponse};
 
 /// The last versions with one key, with one group, and with the names of topics.
 const FIND_COORDINATOR_SINGLE: i16 = 3;

@@ -15,23 +15,23 @@ use std::task::Poll;
 use std::time::Duration;
 use std::{fmt, io};
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::Boxed;
+use ottla_base::env::shards::Shards;
+use ottla_base::metrics::Counter;
+use ottla_base::types::address::format_address;
+use ottla_base::types::bound::Bound;
+use ottla_base::types::{Instant, NodeId};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::messages::response_header::ResponseHeader;
+use ottla_protocol::wire::{Request, Text};
 use tokio::sync::Notify;
 
 use super::any_request::{AnyRequest, AnyResponse};
 use super::connection::{Connection, Identity, Notices};
 use super::security::ClientSecurity;
 use super::{CallError, ClientOptions};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::Boxed;
-use crate::env::shards::Shards;
-use crate::metrics::Counter;
-use crate::protocol::api::ApiKey;
-use crate::protocol::messages::response_header::ResponseHeader;
-use crate::protocol::wire::{Request, Text};
-use crate::types::address::format_address;
-use crate::types::bound::Bound;
-use crate::types::{Instant, NodeId};
 
 /// Host and port.
 pub type Address = (String, u16);

@@ -10,25 +10,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ottla_base::debug;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::{NodeId, ProducerId, TopicId};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::init_producer_id_request::InitProducerIdRequest;
+use ottla_protocol::messages::produce_request::{
+    PartitionProduceData, ProduceRequest, TopicProduceData,
+};
+use ottla_protocol::messages::produce_response::{PartitionProduceResponse, ProduceResponse};
+use ottla_protocol::records::batch::sequence_plus;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer as Origin};
+use ottla_protocol::records::compression::Compression;
+use ottla_protocol::wire::{Records, Text};
 
 use self::batch::ProducerBatch;
 use super::fetch::leader;
 use super::retry::Backoff;
 use super::{CallError, Client, Topic, check_error_code};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::init_producer_id_request::InitProducerIdRequest;
-use crate::protocol::messages::produce_request::{
-    PartitionProduceData, ProduceRequest, TopicProduceData,
-};
-use crate::protocol::messages::produce_response::{PartitionProduceResponse, ProduceResponse};
-use crate::protocol::records::batch::sequence_plus;
-use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer as Origin};
-use crate::protocol::records::compression::Compression;
-use crate::protocol::wire::{Records, Text};
-use crate::types::{NodeId, ProducerId, TopicId};
 
 pub mod batch;
 

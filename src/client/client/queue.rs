@@ -3,6 +3,18 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use ottla_base::env::Env;
+use ottla_base::types::Offset;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_configs_request::{
+    DescribeConfigsRequest, DescribeConfigsResource,
+};
+use ottla_protocol::messages::fetch_response::AbortedTransaction;
+use ottla_protocol::messages::produce_request::{
+    PartitionProduceData, ProduceRequest, TopicProduceData,
+};
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::wire::{Records, Text};
 
 use super::aborted::AbortedTransactions;
 use super::consumer::ConsumedRecord;
@@ -10,18 +22,6 @@ use super::fetch::{FetchOptions, FetchTarget, fetched_partitions, leader};
 use super::fetch_session::request_without_session;
 use super::offsets::{Isolation, Position};
 use super::{CallError, Client, Topic, admin, check_error_code};
-use crate::env::Env;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::describe_configs_request::{
-    DescribeConfigsRequest, DescribeConfigsResource,
-};
-use crate::protocol::messages::fetch_response::AbortedTransaction;
-use crate::protocol::messages::produce_request::{
-    PartitionProduceData, ProduceRequest, TopicProduceData,
-};
-use crate::protocol::records::batch::Batch;
-use crate::protocol::wire::{Records, Text};
-use crate::types::Offset;
 
 mod history;
 pub mod journal;

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+
 use super::{CallError, Client};
-use crate::env::Env;
-use crate::env::clock::Clock;
 
 /// `retry.backoff.ms` and `retry.backoff.max.ms` of Kafka's clients.
 const FIRST_MS: u64 = 100;

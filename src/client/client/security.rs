@@ -5,19 +5,20 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use ottla_base::env::Env;
+use ottla_base::env::disk::Disk;
+use ottla_base::env::net::TlsClient;
+use ottla_config::config::encoding;
+use ottla_config::config::listener::SecurityProtocol;
+use ottla_config::config::sasl::JAAS_FILE;
+use ottla_security::sasl::SettingError;
+use ottla_security::sasl::credentials::Credentials;
+use ottla_security::sasl::jaas::JaasFile;
+use ottla_security::secret::Secret;
+use ottla_security::tls::settings::TlsSettings;
+use ottla_security::tls::{self, FILE_BYTES_MAX, TlsError};
+
 use super::login::Login;
-use crate::config::encoding;
-use crate::config::listener::SecurityProtocol;
-use crate::config::sasl::JAAS_FILE;
-use crate::env::Env;
-use crate::env::disk::Disk;
-use crate::env::net::TlsClient;
-use crate::security::sasl::SettingError;
-use crate::security::sasl::credentials::Credentials;
-use crate::security::sasl::jaas::JaasFile;
-use crate::security::secret::Secret;
-use crate::security::tls::settings::TlsSettings;
-use crate::security::tls::{self, FILE_BYTES_MAX, TlsError};
 
 mod authorities;
 

@@ -9,21 +9,22 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::{Instant, NodeId, TopicId, TopicIdPartition, Uuid};
+use ottla_protocol::acknowledge::AcknowledgeType;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::share_fetch_response::{PartitionData, ShareFetchResponse};
+use ottla_protocol::messages::share_group_heartbeat_request::ShareGroupHeartbeatRequest;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::wire::{Records, Text};
+
 use self::requests::{Demand, Requests};
 use self::session::ShareSession;
 use super::consumer::ConsumedRecord;
 use super::pool::ConnectionPool;
 use super::retry::Backoff;
 use super::{CallError, Client, Topic, check_error_code};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::protocol::acknowledge::AcknowledgeType;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::share_fetch_response::{PartitionData, ShareFetchResponse};
-use crate::protocol::messages::share_group_heartbeat_request::ShareGroupHeartbeatRequest;
-use crate::protocol::records::batch::Batch;
-use crate::protocol::wire::{Records, Text};
-use crate::types::{Instant, NodeId, TopicId, TopicIdPartition, Uuid};
 
 mod requests;
 mod session;

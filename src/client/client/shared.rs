@@ -5,13 +5,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::NodeId;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::messages::metadata_request::MetadataRequest;
+
 use super::any_request::{AnyRequest, AnyResponse};
 use super::{CallError, Client};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::protocol::api::ApiKey;
-use crate::protocol::messages::metadata_request::MetadataRequest;
-use crate::types::NodeId;
 
 pub struct SharedClient<E: Env> {
     clock: E::Clock,

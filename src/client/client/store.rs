@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_base::env::Env;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::messages::envelope_request::EnvelopeRequest;
 use serde::{Deserialize, Serialize};
 
 use crate::client::{CallError, Client, check_error_code};
-use crate::env::Env;
-use crate::protocol::api::ApiKey;
-use crate::protocol::messages::envelope_request::EnvelopeRequest;
 
 /// All that the Envelope of `ottla backup now` has. No request of Kafka begins so.
 pub const BACKUP_NOW: &[u8] = b"\xff\xffbackup1";

@@ -10,14 +10,14 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, LOCATION};
 use hyper::{Method, Request, Response, Uri};
 use hyper_util::rt::TokioIo;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::disk::Disk;
+use ottla_base::env::net::{Conn, Net, TlsClient};
+use ottla_base::env::{ConnOf, Env};
+use ottla_security::secret::Secret;
+use ottla_security::tls::settings::TlsSettings;
 
 use super::security::open_stores;
-use crate::env::clock::Clock;
-use crate::env::disk::Disk;
-use crate::env::net::{Conn, Net, TlsClient};
-use crate::env::{ConnOf, Env};
-use crate::security::secret::Secret;
-use crate::security::tls::settings::TlsSettings;
 
 pub mod metrics_page;
 

@@ -6,13 +6,14 @@
 
 use std::collections::BTreeMap;
 
+use ottla_base::types::cold::ColdCollect;
+
 use super::broker::BROKER_OPTIONS;
 use super::client_metrics::CLIENT_METRICS_OPTIONS;
 use super::group::{GROUP_OPTIONS, check_bounds};
 use super::layers::Layers;
 use super::mirror::OF_MIRRORS;
 use super::option::{InvalidValue, Kind, Opt, Problem, find};
-use super::per_listener;
 use super::quota::QUOTA_OPTIONS;
 use super::store::check_tiers;
 use super::stored::{
@@ -20,8 +21,7 @@ use super::stored::{
 };
 use super::tls::is_tls_key;
 use super::topic::{TOPIC_OPTIONS, inherited};
-use super::unsupported;
-use crate::types::cold::ColdCollect;
+use super::{per_listener, unsupported};
 
 /// The types of resources that have options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -5,13 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::bitnami_users;
+use ottla_base::types::cold::{ColdCollect, ColdSort};
+
 use super::broker::{BROKER_OPTIONS, BrokerConfig};
 use super::cordon::{self, CORDONED_LOG_DIRS};
-use super::doubt;
 use super::encoding::{self, NotText};
 use super::format::Format;
-use super::images;
 use super::layers::{ConfigError, Layers, Origin, Setting};
 use super::listener::{ListenerError, Listeners};
 use super::option::{find, split_list};
@@ -21,8 +20,10 @@ use super::sasl::HTTP_CLIENT_LISTENER;
 use super::toml_text::{self, TomlError};
 use super::unit::Unit;
 use super::variable::{Lookup, VariableError, expand_with, is_provider_key};
-use super::{environment, quota, redact, security, single_node, spelling, suggest, unsupported};
-use crate::types::cold::{ColdCollect, ColdSort};
+use super::{
+    bitnami_users, doubt, environment, images, quota, redact, security, single_node, spelling,
+    suggest, unsupported,
+};
 
 #[derive(Clone, Debug, Default)]
 pub struct ConfigBuilder {

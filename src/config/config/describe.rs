@@ -7,6 +7,8 @@
 
 use std::collections::BTreeMap;
 
+use ottla_base::types::cold::ColdSort;
+
 use super::alter::ResourceType;
 use super::broker::BROKER_OPTIONS;
 use super::layers::{Layers, Source};
@@ -14,7 +16,6 @@ use super::option::{Kind, Opt, find};
 use super::per_listener;
 use super::replicas::{MIN_ISR_OF_FILES, is_derived};
 use super::topic::{TOPIC_OPTIONS, fallbacks, inherited};
-use crate::types::cold::ColdSort;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct ConfigEntry {

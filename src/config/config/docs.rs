@@ -2,6 +2,8 @@
 
 use std::fmt::Write;
 
+use ottla_base::types::cold::{ColdCollect, ColdSort};
+
 use super::broker::BROKER_OPTIONS;
 use super::group::GROUP_OPTIONS;
 use super::mirror::OF_MIRRORS;
@@ -14,7 +16,6 @@ use super::stored::{STORED_BY_BROKERS, STORED_BY_GROUPS, STORED_BY_TOPICS, Store
 use super::topic::TOPIC_OPTIONS;
 use super::unsupported::{UNSUPPORTED_KEYS, UnsupportedKey, WhenSet};
 use super::variable::is_provider_key;
-use crate::types::cold::{ColdCollect, ColdSort};
 
 const HEAD: &str = "\
 # Configuration

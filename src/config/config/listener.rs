@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use ottla_base::types::cold::ColdCollect;
+
 use super::broker::BrokerConfig;
 use super::quorum::voter_address;
-use crate::types::cold::ColdCollect;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {

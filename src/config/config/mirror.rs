@@ -2,8 +2,9 @@
 
 use std::fmt;
 
+use ottla_base::types::TopicId;
+
 use super::option::{Dynamic, Kind, Opt};
-use crate::types::TopicId;
 
 pub const SOURCE: &str = "mirror.source";
 

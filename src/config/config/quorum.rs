@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use ottla_base::types::DirectoryId;
+
 use super::broker::BrokerConfig;
 use super::layers::Layers;
 use super::listener::{Endpoint, Listeners, parse_address};
-use crate::types::DirectoryId;
 
 /// Each message names the keys that contradict each other, and what to write instead.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

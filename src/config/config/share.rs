@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::types::iso_duration::{self, Fractions};
+
 use super::broker::BrokerConfig;
 use super::group::GROUP_OPTIONS;
 use super::option::find;
-use crate::types::iso_duration::{self, Fractions};
 
 /// Where a group begins in a partition that is new to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

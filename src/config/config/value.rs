@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use ottla_base::types::cold::ColdCollect;
+
 use super::option::{Kind, OptionValue, split_list};
-use crate::types::cold::ColdCollect;
 
 macro_rules! parsed {
     ($($type:ty => $kind:ident),+) => {

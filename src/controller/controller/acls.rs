@@ -5,28 +5,29 @@
 
 use std::collections::BTreeSet;
 
+use ottla_base::types::Uuid;
+use ottla_metadata::acls;
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::record::{METADATA_VERSION, MetadataVersion};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::create_acls_request::{AclCreation, CreateAclsRequest};
+use ottla_protocol::messages::create_acls_response::{AclCreationResult, CreateAclsResponse};
+use ottla_protocol::messages::delete_acls_request::{DeleteAclsFilter, DeleteAclsRequest};
+use ottla_protocol::messages::delete_acls_response::{
+    DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsResponse,
+};
+use ottla_protocol::messages::remove_access_control_entry_record::RemoveAccessControlEntryRecord;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::{
+    Acl, AclCodes, AclFilter, AddressRange, CLUSTER_NAME, Operation, PatternType, Permission,
+    ResourceType,
+};
+
 use self::filter_set::FilterSet;
 use crate::controller::api_error::ApiError;
 use crate::controller::context::Context;
 use crate::controller::request::{ControllerError, ControllerRequest, ControllerResult};
 use crate::controller::topics::BATCH_RECORDS_MAX;
-use crate::metadata::acls;
-use crate::metadata::image::MetadataImage;
-use crate::metadata::record::{METADATA_VERSION, MetadataVersion};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::create_acls_request::{AclCreation, CreateAclsRequest};
-use crate::protocol::messages::create_acls_response::{AclCreationResult, CreateAclsResponse};
-use crate::protocol::messages::delete_acls_request::{DeleteAclsFilter, DeleteAclsRequest};
-use crate::protocol::messages::delete_acls_response::{
-    DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsResponse,
-};
-use crate::protocol::messages::remove_access_control_entry_record::RemoveAccessControlEntryRecord;
-use crate::protocol::wire::Text;
-use crate::security::acl::{
-    Acl, AclCodes, AclFilter, AddressRange, CLUSTER_NAME, Operation, PatternType, Permission,
-    ResourceType,
-};
-use crate::types::Uuid;
 
 mod filter_set;
 
@@ -222,9 +223,10 @@ fn deletion_failed(request: &DeleteAclsRequest, error: &ApiError) -> DeleteAclsR
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::types::steps;
+
     use super::*;
     use crate::controller::testing::TestController;
-    use crate::types::steps;
 
     #[test]
     fn a_deletion_reads_the_acls_once_for_all_of_its_filters() {

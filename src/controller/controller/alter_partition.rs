@@ -12,6 +12,20 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{LeaderEpoch, NodeId};
+use ottla_metadata::apply::NO_LEADER_CHANGE;
+use ottla_metadata::topic::{LeaderRecoveryState, PartitionRegistration, Topic};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::alter_partition_request::{
+    AlterPartitionRequest, BrokerState, PartitionData as Proposal,
+};
+use ottla_protocol::messages::alter_partition_response::{
+    AlterPartitionResponse, PartitionData, TopicData,
+};
+use ottla_protocol::messages::partition_change_record::PartitionChangeRecord;
+
 use crate::controller::context::Context;
 use crate::controller::elections::{BrokerPresence, TopicElections};
 use crate::controller::partition_change::Target;
@@ -19,19 +33,6 @@ use crate::controller::request::{
     ControllerError, ControllerRequest, ControllerResult, URGENT_ATTEMPT_MAX,
 };
 use crate::controller::sessions::Presence;
-use crate::metadata::apply::NO_LEADER_CHANGE;
-use crate::metadata::topic::{LeaderRecoveryState, PartitionRegistration, Topic};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::messages::alter_partition_request::{
-    AlterPartitionRequest, BrokerState, PartitionData as Proposal,
-};
-use crate::protocol::messages::alter_partition_response::{
-    AlterPartitionResponse, PartitionData, TopicData,
-};
-use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
-use crate::types::cold::ColdCollect;
-use crate::types::{LeaderEpoch, NodeId};
 
 #[cfg(test)]
 mod tests;

@@ -1,10 +1,11 @@
 //! The error of one item of a request: Kafka's code, and the message that Kafka gives. Pure.
 
-use crate::config::alter::AlterError;
+use ottla_config::config::alter::AlterError;
+use ottla_metadata::authorizer::refusal_message;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::wire::Text;
+
 use crate::controller::request::ControllerError;
-use crate::metadata::authorizer::refusal_message;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::wire::Text;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApiError {

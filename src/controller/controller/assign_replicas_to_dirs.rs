@@ -3,22 +3,23 @@
 
 use std::collections::BTreeSet;
 
+use ottla_base::types::{DirectoryId, NodeId, TopicIdPartition};
+use ottla_metadata::apply::NO_LEADER_CHANGE;
+use ottla_metadata::image::BrokerRegistration;
+use ottla_metadata::record::MetadataVersion;
+use ottla_metadata::topic::DIRECTORY_LOST;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::assign_replicas_to_dirs_request::AssignReplicasToDirsRequest;
+use ottla_protocol::messages::assign_replicas_to_dirs_response::{
+    AssignReplicasToDirsResponse, DirectoryData, PartitionData, TopicData,
+};
+
 use crate::controller::context::Context;
 use crate::controller::elections::BrokerPresence;
 use crate::controller::partition_change::Target;
 use crate::controller::request::{ControllerError, ControllerRequest, ControllerResult};
 use crate::controller::sessions::Presence;
-use crate::metadata::apply::NO_LEADER_CHANGE;
-use crate::metadata::image::BrokerRegistration;
-use crate::metadata::record::MetadataVersion;
-use crate::metadata::topic::DIRECTORY_LOST;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::messages::assign_replicas_to_dirs_request::AssignReplicasToDirsRequest;
-use crate::protocol::messages::assign_replicas_to_dirs_response::{
-    AssignReplicasToDirsResponse, DirectoryData, PartitionData, TopicData,
-};
-use crate::types::{DirectoryId, NodeId, TopicIdPartition};
 
 impl ControllerRequest for AssignReplicasToDirsRequest {
     const ERROR_CODE: Option<fn(&Self::Response) -> i16> = Some(|it| it.error_code);
@@ -113,10 +114,11 @@ fn assign(
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::types::{TopicId, Uuid};
+    use ottla_protocol::messages::assign_replicas_to_dirs_request as requested;
+
     use super::*;
     use crate::controller::testing::TestController;
-    use crate::protocol::messages::assign_replicas_to_dirs_request as requested;
-    use crate::types::{TopicId, Uuid};
 
     fn assign_to(
         controller: &mut TestController,

@@ -1,10 +1,10 @@
 //! Says which records of a decision go to the audit log, and in which words. Keys and salts are left out.
 
-use crate::metadata::acls;
-use crate::metadata::image::MetadataImage;
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::messages::client_quota_record::ClientQuotaRecord;
-use crate::security::audit::Change;
+use ottla_metadata::acls;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::client_quota_record::ClientQuotaRecord;
+use ottla_security::audit::Change;
 
 /// With the offsets of their records, which follow `image`.
 pub(super) fn changes(records: &[MetadataRecord], image: &MetadataImage) -> Vec<(i64, Change)> {

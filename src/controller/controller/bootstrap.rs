@@ -3,16 +3,17 @@
 //! Formatting writes the feature levels into the bootstrap snapshot. The first active controller
 //! copies them into the log, in one transaction, with the configuration that they need.
 
+use ottla_metadata::image::ConfigResource;
+use ottla_metadata::record::{METADATA_VERSION, MetadataVersion};
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::abort_transaction_record::AbortTransactionRecord;
+use ottla_protocol::messages::begin_transaction_record::BeginTransactionRecord;
+use ottla_protocol::messages::config_record::ConfigRecord;
+use ottla_protocol::messages::end_transaction_record::EndTransactionRecord;
+use ottla_protocol::messages::feature_level_record::FeatureLevelRecord;
+use ottla_protocol::wire::Text;
+
 use crate::controller::features::{ELR_VERSION, FEATURES};
-use crate::metadata::image::ConfigResource;
-use crate::metadata::record::{METADATA_VERSION, MetadataVersion};
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::messages::abort_transaction_record::AbortTransactionRecord;
-use crate::protocol::messages::begin_transaction_record::BeginTransactionRecord;
-use crate::protocol::messages::config_record::ConfigRecord;
-use crate::protocol::messages::end_transaction_record::EndTransactionRecord;
-use crate::protocol::messages::feature_level_record::FeatureLevelRecord;
-use crate::protocol::wire::Text;
 
 pub fn default_metadata_version() -> MetadataVersion {
     let version = FEATURES.iter().find(|feature| feature.name == METADATA_VERSION);
@@ -130,7 +131,7 @@ mod tests {
         for (release, wanted) in
             [("4.1", [0, 0]), ("4.2-IV0", [1, 0]), ("4.3", [1, 1]), ("4.4", [2, 1])]
         {
-            let mut image = crate::metadata::image::MetadataImage::default();
+            let mut image = ottla_metadata::image::MetadataImage::default();
             for record in with_defaults(&[release_record(release).unwrap()], None) {
                 image.apply(&record, 0).unwrap();
             }

@@ -10,6 +10,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::types::{BrokerEpoch, DirectoryId, Instant, NodeId};
+use ottla_metadata::image::{BrokerRegistration, MetadataImage};
+use ottla_metadata::record::MetadataVersion;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
+use ottla_protocol::messages::broker_heartbeat_response::BrokerHeartbeatResponse;
+use ottla_protocol::messages::broker_registration_change_record::BrokerRegistrationChangeRecord;
+
 use crate::controller::context::Context;
 use crate::controller::elections::{BrokerPresence, is_active};
 use crate::controller::heartbeat_scans::{Scan, scan_once};
@@ -18,14 +27,6 @@ use crate::controller::request::{
     ControllerError, ControllerRequest, ControllerResult, URGENT_ATTEMPT_MAX,
 };
 use crate::controller::sessions::{Heartbeat, Presence};
-use crate::metadata::image::{BrokerRegistration, MetadataImage};
-use crate::metadata::record::MetadataVersion;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
-use crate::protocol::messages::broker_heartbeat_response::BrokerHeartbeatResponse;
-use crate::protocol::messages::broker_registration_change_record::BrokerRegistrationChangeRecord;
-use crate::types::{BrokerEpoch, DirectoryId, Instant, NodeId};
 
 #[cfg(test)]
 mod tests;

@@ -16,6 +16,25 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{BrokerEpoch, DirectoryId, NodeId};
+use ottla_metadata::image::{
+    BrokerRegistration, ControllerRegistration, Endpoint, FeatureRange, MetadataImage,
+};
+use ottla_metadata::record::{MetadataVersion, controller_record, register_record};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::broker_registration_request::{self, BrokerRegistrationRequest};
+use ottla_protocol::messages::broker_registration_response::BrokerRegistrationResponse;
+use ottla_protocol::messages::controller_registration_request::ControllerRegistrationRequest;
+use ottla_protocol::messages::controller_registration_response::ControllerRegistrationResponse;
+use ottla_protocol::messages::unregister_broker_record::UnregisterBrokerRecord;
+use ottla_protocol::messages::unregister_broker_request::UnregisterBrokerRequest;
+use ottla_protocol::messages::unregister_broker_response::UnregisterBrokerResponse;
+use ottla_protocol::messages::unregister_controller_record::UnregisterControllerRecord;
+use ottla_protocol::messages::unregister_controller_request::UnregisterControllerRequest;
+use ottla_protocol::messages::unregister_controller_response::UnregisterControllerResponse;
+
 use crate::controller::api_error::ApiError;
 use crate::controller::context::Context;
 use crate::controller::cordon;
@@ -23,24 +42,6 @@ use crate::controller::elections::BrokerPresence;
 use crate::controller::features::{self, UnsupportedFeature};
 use crate::controller::request::{ControllerError, ControllerRequest, ControllerResult};
 use crate::controller::sessions::Presence;
-use crate::metadata::image::{
-    BrokerRegistration, ControllerRegistration, Endpoint, FeatureRange, MetadataImage,
-};
-use crate::metadata::record::{MetadataVersion, controller_record, register_record};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::messages::broker_registration_request::{self, BrokerRegistrationRequest};
-use crate::protocol::messages::broker_registration_response::BrokerRegistrationResponse;
-use crate::protocol::messages::controller_registration_request::ControllerRegistrationRequest;
-use crate::protocol::messages::controller_registration_response::ControllerRegistrationResponse;
-use crate::protocol::messages::unregister_broker_record::UnregisterBrokerRecord;
-use crate::protocol::messages::unregister_broker_request::UnregisterBrokerRequest;
-use crate::protocol::messages::unregister_broker_response::UnregisterBrokerResponse;
-use crate::protocol::messages::unregister_controller_record::UnregisterControllerRecord;
-use crate::protocol::messages::unregister_controller_request::UnregisterControllerRequest;
-use crate::protocol::messages::unregister_controller_response::UnregisterControllerResponse;
-use crate::types::cold::ColdCollect;
-use crate::types::{BrokerEpoch, DirectoryId, NodeId};
 
 #[cfg(test)]
 mod tests;

@@ -4,21 +4,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_metadata::quotas::{
+    CLIENT_ID, ClientQuotas, IP, QuotaEntity, QuotaKind, QuotaValue, USER, parse_address,
+};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::alter_client_quotas_request::{
+    AlterClientQuotasRequest, EntryData, OpData,
+};
+use ottla_protocol::messages::alter_client_quotas_response::{
+    self as response, AlterClientQuotasResponse,
+};
+
 use crate::controller::api_error::ApiError;
 use crate::controller::context::Context;
 use crate::controller::request::{ControllerError, ControllerRequest, ControllerResult};
 use crate::controller::topics::BATCH_RECORDS_MAX;
-use crate::metadata::quotas::{
-    CLIENT_ID, ClientQuotas, IP, QuotaEntity, QuotaKind, QuotaValue, USER, parse_address,
-};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::messages::alter_client_quotas_request::{
-    AlterClientQuotasRequest, EntryData, OpData,
-};
-use crate::protocol::messages::alter_client_quotas_response::{
-    self as response, AlterClientQuotasResponse,
-};
 
 /// So far may a whole number be off, because it travels as a double.
 const FRACTION_MAX: f64 = 1e-6;

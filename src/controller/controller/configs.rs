@@ -9,40 +9,40 @@
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
-use crate::config::alter::{self, Changes, ListEdit, ResourceType, edit_list};
-use crate::config::cordon::CORDONED_LOG_DIRS;
-use crate::config::layers::Layers;
-use crate::config::replicas::MIN_ISR;
-use crate::config::store::{CLUSTER_FACTS, TIERED};
-use crate::config::{mirror, per_listener};
-use crate::controller::api_error::ApiError;
-use crate::controller::bootstrap;
-use crate::controller::context::{Context, owned_overrides};
-use crate::controller::features::OBJECT_STORE;
-use crate::controller::min_isr;
-use crate::controller::request::{ControllerError, ControllerRequest, ControllerResult};
-use crate::controller::topics::{BATCH_RECORDS_MAX, check_name};
-use crate::metadata::apply::NO_LEADER_CHANGE;
-use crate::metadata::image::{ConfigResource, MetadataImage};
-use crate::metadata::record::MetadataVersion;
-use crate::metadata::topic::Topic;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::messages::alter_configs_request::AlterConfigsRequest;
-use crate::protocol::messages::alter_configs_response::AlterConfigsResponse;
-use crate::protocol::messages::clear_elr_record::ClearElrRecord;
-use crate::protocol::messages::config_record::ConfigRecord;
-use crate::protocol::messages::incremental_alter_configs_request::{
+use ottla_base::types::NodeId;
+use ottla_base::types::cold::{ColdCollect, ColdSort};
+use ottla_config::config::alter::{self, Changes, ListEdit, ResourceType, edit_list};
+use ottla_config::config::cordon::CORDONED_LOG_DIRS;
+use ottla_config::config::layers::Layers;
+use ottla_config::config::replicas::MIN_ISR;
+use ottla_config::config::store::{CLUSTER_FACTS, TIERED};
+use ottla_config::config::{mirror, per_listener};
+use ottla_metadata::apply::NO_LEADER_CHANGE;
+use ottla_metadata::image::{ConfigResource, MetadataImage};
+use ottla_metadata::record::MetadataVersion;
+use ottla_metadata::topic::Topic;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::alter_configs_request::AlterConfigsRequest;
+use ottla_protocol::messages::alter_configs_response::AlterConfigsResponse;
+use ottla_protocol::messages::clear_elr_record::ClearElrRecord;
+use ottla_protocol::messages::config_record::ConfigRecord;
+use ottla_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
-use crate::protocol::messages::incremental_alter_configs_response::{
+use ottla_protocol::messages::incremental_alter_configs_response::{
     AlterConfigsResourceResponse, IncrementalAlterConfigsResponse,
 };
-use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
-use crate::protocol::wire::{STRING_BYTES_MAX, Text};
-use crate::security::acl::Operation;
-use crate::types::NodeId;
-use crate::types::cold::{ColdCollect, ColdSort};
+use ottla_protocol::messages::partition_change_record::PartitionChangeRecord;
+use ottla_protocol::wire::{STRING_BYTES_MAX, Text};
+use ottla_security::acl::Operation;
+
+use crate::controller::api_error::ApiError;
+use crate::controller::context::{Context, owned_overrides};
+use crate::controller::features::OBJECT_STORE;
+use crate::controller::request::{ControllerError, ControllerRequest, ControllerResult};
+use crate::controller::topics::{BATCH_RECORDS_MAX, check_name};
+use crate::controller::{bootstrap, min_isr};
 
 #[cfg(test)]
 mod tests;

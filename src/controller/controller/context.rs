@@ -4,17 +4,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::client::envelope::Caller;
-use crate::config::layers::Layers;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{Instant, NodeId, Offset};
+use ottla_client::client::envelope::Caller;
+use ottla_config::config::layers::Layers;
+use ottla_metadata::authorizer::Access;
+use ottla_metadata::image::{ConfigOverrides, ConfigResource, MetadataImage};
+
 use crate::controller::heartbeat_scans::HeartbeatScans;
 use crate::controller::mutation_quota::MutationQuota;
 use crate::controller::sessions::Sessions;
 use crate::controller::topic_index::TopicIndex;
-use crate::metadata::authorizer::Access;
-use crate::metadata::image::{ConfigOverrides, ConfigResource, MetadataImage};
 use crate::quorum::raft::voter_changes::KRaftVersion;
-use crate::types::cold::ColdCollect;
-use crate::types::{Instant, NodeId, Offset};
 
 /// The input of `ControllerRequest::decide`.
 pub struct Context<'a> {

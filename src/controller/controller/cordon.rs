@@ -5,16 +5,17 @@
 
 use std::collections::BTreeSet;
 
-use crate::config::cordon::CORDONED_LOG_DIRS;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{NodeId, steps};
+use ottla_config::config::cordon::CORDONED_LOG_DIRS;
+use ottla_metadata::image::{BrokerRegistration, ConfigResource, MetadataImage};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::config_record::ConfigRecord;
+use ottla_protocol::wire::Text;
+
 use crate::controller::api_error::ApiError;
 use crate::controller::context::Context;
-use crate::metadata::image::{BrokerRegistration, ConfigResource, MetadataImage};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::messages::config_record::ConfigRecord;
-use crate::protocol::wire::Text;
-use crate::types::cold::ColdCollect;
-use crate::types::{NodeId, steps};
 
 pub(super) fn cordoned_brokers(context: &Context<'_>) -> BTreeSet<NodeId> {
     let brokers = context.image.brokers.values();

@@ -15,9 +15,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::env::nonblocking::NodeMutex;
-use crate::metadata::image::MetadataImage;
-use crate::types::{Instant, NodeId};
+use ottla_base::env::nonblocking::NodeMutex;
+use ottla_base::types::{Instant, NodeId};
+use ottla_metadata::image::MetadataImage;
 
 /// A step is long from this duration on. Brokers send a heartbeat every 500 ms.
 pub(super) const LONG_STEP_MIN: Duration = Duration::from_millis(200);

@@ -8,23 +8,24 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ottla_base::types::NodeId;
+use ottla_metadata::topic::{
+    DIRECTORY_UNASSIGNED, LeaderRecoveryState, PartitionRegistration, Topic,
+};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
+use ottla_protocol::messages::elect_leaders_response::{
+    ElectLeadersResponse, PartitionResult, ReplicaElectionResult,
+};
+use ottla_protocol::messages::partition_change_record::PartitionChangeRecord;
+use ottla_protocol::wire::Text;
+
 use crate::controller::api_error::ApiError;
 use crate::controller::context::Context;
 use crate::controller::elections::BrokerPresence;
 use crate::controller::partition_change::{Election, Target};
 use crate::controller::request::{self, ControllerError, ControllerRequest, ControllerResult};
-use crate::metadata::topic::{
-    DIRECTORY_UNASSIGNED, LeaderRecoveryState, PartitionRegistration, Topic,
-};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
-use crate::protocol::messages::elect_leaders_response::{
-    ElectLeadersResponse, PartitionResult, ReplicaElectionResult,
-};
-use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
-use crate::protocol::wire::Text;
-use crate::types::NodeId;
 
 #[cfg(test)]
 mod tests;

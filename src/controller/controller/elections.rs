@@ -9,20 +9,21 @@
 //! - A broker that may come back soon stays in the ISR until its session ends. The high watermark waits for
 //!   it. If it has lost records all the same, it finds that out before it leads (`partition/replica/confirmation`).
 
-use crate::config::layers::Layers;
-use crate::config::topic::TopicConfig;
+use ottla_base::types::{DirectoryId, Instant, NodeId};
+use ottla_config::config::layers::Layers;
+use ottla_config::config::topic::TopicConfig;
+use ottla_metadata::image::{ConfigOverrides, ConfigResource, MetadataImage};
+use ottla_metadata::record::MetadataVersion;
+use ottla_metadata::topic::{
+    DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED, PartitionRegistration, Topic,
+};
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::partition_change_record::PartitionChangeRecord;
+
 use crate::controller::context::Context;
 use crate::controller::partition_change::{Election, NoLiveLeader, PartitionChangeBuilder, Target};
 use crate::controller::sessions::{Presence, Sessions};
 use crate::controller::topic_index::{FoundPartition, TopicIndex, all_partitions};
-use crate::metadata::image::{ConfigOverrides, ConfigResource, MetadataImage};
-use crate::metadata::record::MetadataVersion;
-use crate::metadata::topic::{
-    DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED, PartitionRegistration, Topic,
-};
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
-use crate::types::{DirectoryId, Instant, NodeId};
 
 mod impaired;
 

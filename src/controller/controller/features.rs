@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::metadata::image::{FeatureRange, MetadataImage};
-use crate::metadata::record::METADATA_VERSION;
-use crate::protocol::messages::{broker_registration_request, controller_registration_request};
-use crate::protocol::wire::Text;
-use crate::types::cold::ColdCollect;
+use ottla_base::types::cold::ColdCollect;
+use ottla_metadata::image::{FeatureRange, MetadataImage};
+use ottla_metadata::record::METADATA_VERSION;
+use ottla_protocol::messages::{broker_registration_request, controller_registration_request};
+use ottla_protocol::wire::Text;
 
 pub const ELR_VERSION: &str = "eligible.leader.replicas.version";
 pub const KRAFT_VERSION: &str = "kraft.version";

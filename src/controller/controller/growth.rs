@@ -4,28 +4,29 @@
 //! partitions, ACLs, moves and items of a request. Linear work then takes ten times the steps, and
 //! a product a hundred times. A step is a visited entry of the image or a comparison of names.
 
-use crate::controller::testing::TestController;
-use crate::metadata::image::ConfigResource;
-use crate::protocol::messages::alter_partition_reassignments_request::{
+use ottla_base::types::steps;
+use ottla_base::types::work_count::WorkCount;
+use ottla_metadata::image::ConfigResource;
+use ottla_protocol::messages::alter_partition_reassignments_request::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
-use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
-use crate::protocol::messages::create_acls_request::{AclCreation, CreateAclsRequest};
-use crate::protocol::messages::create_partitions_request::{
+use ottla_protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
+use ottla_protocol::messages::create_acls_request::{AclCreation, CreateAclsRequest};
+use ottla_protocol::messages::create_partitions_request::{
     CreatePartitionsRequest, CreatePartitionsTopic,
 };
-use crate::protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
-use crate::protocol::messages::delete_acls_request::{DeleteAclsFilter, DeleteAclsRequest};
-use crate::protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
-use crate::protocol::messages::elect_leaders_request::ElectLeadersRequest;
-use crate::protocol::messages::incremental_alter_configs_request::{
+use ottla_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
+use ottla_protocol::messages::delete_acls_request::{DeleteAclsFilter, DeleteAclsRequest};
+use ottla_protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
+use ottla_protocol::messages::elect_leaders_request::ElectLeadersRequest;
+use ottla_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
-use crate::protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
-use crate::protocol::wire::Text;
-use crate::security::acl::{Operation, PatternType, Permission, ResourceType};
-use crate::types::steps;
-use crate::types::work_count::WorkCount;
+use ottla_protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::{Operation, PatternType, Permission, ResourceType};
+
+use crate::controller::testing::TestController;
 
 /// The sizes of the small cluster. It has one ACL for each topic, and a request names all topics.
 const BROKERS: i32 = 4;

@@ -3,29 +3,29 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::{Env, probe};
+use ottla_base::types::{Instant, Offset};
+use ottla_client::client::CallError;
+use ottla_client::client::any_request::{AnyRequest, AnyResponse};
+use ottla_client::client::envelope::{self, Caller};
+use ottla_client::client::pool::Peer;
+use ottla_metadata::authorizer::Authorizer;
+use ottla_metadata::credentials::Credentials;
+use ottla_metadata::handle::MetadataHandle;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
 use tokio::sync::{mpsc, watch};
 
-use crate::client::CallError;
-use crate::client::any_request::{AnyRequest, AnyResponse};
-use crate::client::envelope::{self, Caller};
-use crate::client::pool::Peer;
 use crate::controller::current_step::{CurrentStep, LONG_STEP_MIN};
 use crate::controller::heartbeat_connections::HeartbeatConnections;
 use crate::controller::mutation_quota::OverQuota;
-use crate::controller::request::ControllerError;
 use crate::controller::request::{
-    Committed, ControllerRequest, Operation, Requester, URGENT_ATTEMPT_MAX, operation,
+    Committed, ControllerError, ControllerRequest, Operation, Requester, URGENT_ATTEMPT_MAX,
+    operation,
 };
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
-use crate::env::{Env, probe};
-use crate::metadata::authorizer::Authorizer;
-use crate::metadata::credentials::Credentials;
-use crate::metadata::handle::MetadataHandle;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
 use crate::quorum::driver::Quorum;
-use crate::types::{Instant, Offset};
 
 /// The pause before the active controller is looked up again.
 const RETRY_BACKOFF: Duration = Duration::from_millis(20);

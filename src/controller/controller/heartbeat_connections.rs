@@ -6,9 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ottla_base::types::{BrokerEpoch, NodeId};
 use tokio::sync::watch;
-
-use crate::types::{BrokerEpoch, NodeId};
 
 /// One process of a broker.
 pub(crate) type BrokerProcess = (NodeId, BrokerEpoch);

@@ -6,16 +6,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ottla_base::types::{NodeId, TopicId};
+use ottla_metadata::image::{BrokerRegistration, ConfigOverrides, ConfigResource, MetadataImage};
+use ottla_metadata::map::CowMap;
+use ottla_metadata::topic::Topic;
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
+
 use crate::controller::context::Context;
 use crate::controller::reports::BrokerReport;
 use crate::controller::sessions::Presence;
 use crate::controller::topic_index::TopicIndex;
-use crate::metadata::image::{BrokerRegistration, ConfigOverrides, ConfigResource, MetadataImage};
-use crate::metadata::map::CowMap;
-use crate::metadata::topic::Topic;
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
-use crate::types::{NodeId, TopicId};
 
 #[derive(Clone, Default)]
 pub struct HeartbeatScans {

@@ -1,10 +1,11 @@
 //! Refuses the changes of an internal topic that would make its coordinators lose their state. Pure.
 
-use crate::config::alter::Changes;
+use ottla_config::config::alter::Changes;
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::topic::Topic;
+use ottla_protocol::error::ErrorCode;
+
 use crate::controller::api_error::ApiError;
-use crate::metadata::image::MetadataImage;
-use crate::metadata::topic::Topic;
-use crate::protocol::error::ErrorCode;
 
 const QUEUE_STATE: &str = "__share_group_state";
 /// The coordinators of queues delete their outdated records themselves.

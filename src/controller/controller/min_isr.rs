@@ -13,17 +13,18 @@
 
 use std::collections::BTreeSet;
 
-use crate::config::alter::Changes;
-use crate::config::replicas::{
+use ottla_base::types::TopicId;
+use ottla_base::types::cold::ColdCollect;
+use ottla_config::config::alter::Changes;
+use ottla_config::config::replicas::{
     FULL_FACTOR, MIN_ISR, MIN_ISR_OF_FILES, NOT_OF_FILES, derived, is_derived, own_factor_option,
 };
+use ottla_metadata::image::{ConfigResource, MetadataImage};
+use ottla_protocol::messages::MetadataRecord;
+
 use crate::controller::configs;
 use crate::controller::context::Context;
 use crate::controller::features::MIN_ISR_IN_FILE;
-use crate::metadata::image::{ConfigResource, MetadataImage};
-use crate::protocol::messages::MetadataRecord;
-use crate::types::TopicId;
-use crate::types::cold::ColdCollect;
 
 #[cfg(test)]
 mod tests;

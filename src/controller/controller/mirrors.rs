@@ -6,14 +6,15 @@
 
 use std::collections::BTreeMap;
 
-use crate::config::alter::Changes;
-use crate::config::mirror::SOURCE;
-use crate::config::schemas;
+use ottla_config::config::alter::Changes;
+use ottla_config::config::mirror::SOURCE;
+use ottla_config::config::schemas;
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::topic::Topic;
+use ottla_protocol::error::ErrorCode;
+
 use crate::controller::api_error::ApiError;
 use crate::controller::features::MIRROR;
-use crate::metadata::image::MetadataImage;
-use crate::metadata::topic::Topic;
-use crate::protocol::error::ErrorCode;
 
 /// `options` are those of a topic that is being created.
 pub(super) fn check_new_topic(
@@ -59,16 +60,17 @@ fn refuse(message: String) -> Result<(), ApiError> {
 
 #[cfg(test)]
 mod tests {
+    use ottla_protocol::messages::alter_configs_request::{
+        AlterConfigsRequest, AlterConfigsResource,
+    };
+    use ottla_protocol::messages::broker_registration_request::BrokerRegistrationRequest;
+    use ottla_protocol::messages::create_topics_request::{
+        CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+    };
+
     use super::*;
     use crate::controller::features;
     use crate::controller::testing::TestController;
-    use crate::protocol::messages::alter_configs_request::{
-        AlterConfigsRequest, AlterConfigsResource,
-    };
-    use crate::protocol::messages::broker_registration_request::BrokerRegistrationRequest;
-    use crate::protocol::messages::create_topics_request::{
-        CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
-    };
 
     const OLD: &str = "old/AAAAAAAAAAAAAAAAAAAAAg";
 

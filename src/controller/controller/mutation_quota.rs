@@ -5,13 +5,14 @@
 
 use std::time::Duration;
 
-use crate::config::broker::BrokerConfig;
-use crate::config::layers::Layers;
+use ottla_base::types::rate_limits::RateLimits;
+use ottla_config::config::broker::BrokerConfig;
+use ottla_config::config::layers::Layers;
+use ottla_metadata::quotas::{QuotaKind, UNITS_PER_MUTATION};
+use ottla_protocol::error::ErrorCode;
+
 use crate::controller::api_error::ApiError;
 use crate::controller::context::Context;
-use crate::metadata::quotas::{QuotaKind, UNITS_PER_MUTATION};
-use crate::protocol::error::ErrorCode;
-use crate::types::rate_limits::RateLimits;
 
 /// What happens to the mutations of a request whose client has exceeded its quota.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -8,10 +8,10 @@
 //! therefore removed only while a live leader stays. Even one that lags may have the last copy of
 //! the older records.
 
-use crate::metadata::apply::NO_LEADER_CHANGE;
-use crate::metadata::topic::{LeaderRecoveryState, PartitionRegistration};
-use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
-use crate::types::{DirectoryId, NodeId, TopicId};
+use ottla_base::types::{DirectoryId, NodeId, TopicId};
+use ottla_metadata::apply::NO_LEADER_CHANGE;
+use ottla_metadata::topic::{LeaderRecoveryState, PartitionRegistration};
+use ottla_protocol::messages::partition_change_record::PartitionChangeRecord;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Election {
@@ -282,8 +282,9 @@ fn changed(was: &[NodeId], is: &[NodeId]) -> Option<Vec<i32>> {
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::types::LeaderEpoch;
+
     use super::*;
-    use crate::types::LeaderEpoch;
 
     const REPLICAS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 

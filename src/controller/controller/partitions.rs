@@ -4,25 +4,26 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ottla_base::types::{DirectoryId, NodeId, TopicId};
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::topic::DIRECTORY_UNASSIGNED;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::create_partitions_request::{
+    CreatePartitionsAssignment, CreatePartitionsRequest, CreatePartitionsTopic,
+};
+use ottla_protocol::messages::create_partitions_response::{
+    CreatePartitionsResponse, CreatePartitionsTopicResult,
+};
+use ottla_protocol::messages::partition_record::PartitionRecord;
+use ottla_security::acl::Operation;
+
 use crate::controller::api_error::ApiError;
 use crate::controller::context::Context;
 use crate::controller::cordon;
 use crate::controller::placement::{PlacementError, ReplicaPlacer, SharedPlacer};
 use crate::controller::request::{self, ControllerError, ControllerRequest, ControllerResult};
 use crate::controller::topics::BATCH_RECORDS_MAX;
-use crate::metadata::image::MetadataImage;
-use crate::metadata::topic::DIRECTORY_UNASSIGNED;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::messages::create_partitions_request::{
-    CreatePartitionsAssignment, CreatePartitionsRequest, CreatePartitionsTopic,
-};
-use crate::protocol::messages::create_partitions_response::{
-    CreatePartitionsResponse, CreatePartitionsTopicResult,
-};
-use crate::protocol::messages::partition_record::PartitionRecord;
-use crate::security::acl::Operation;
-use crate::types::{DirectoryId, NodeId, TopicId};
 
 /// The replicas of a new partition. The active ones are in sync from the start.
 #[derive(Clone, Debug, PartialEq, Eq)]

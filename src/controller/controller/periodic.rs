@@ -5,15 +5,16 @@
 
 use std::time::Duration;
 
+use ottla_base::types::Instant;
+use ottla_base::types::bound::Bound;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::no_op_record::NoOpRecord;
+use ottla_security::sasl::delegation::TokenSettings;
+
 use crate::controller::context::{Context, Settings};
 use crate::controller::elect_leaders::{self, BALANCED_AT_ONCE_MAX};
 use crate::controller::tokens;
-use crate::metadata::image::MetadataImage;
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::messages::no_op_record::NoOpRecord;
-use crate::security::sasl::delegation::TokenSettings;
-use crate::types::Instant;
-use crate::types::bound::Bound;
 
 pub struct PeriodicTasks {
     balance_at: Option<Instant>,
@@ -139,8 +140,8 @@ mod tests {
 
     #[test]
     fn a_broker_that_has_just_returned_gets_its_partitions_back_thirty_seconds_later() {
-        use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
-        use crate::types::NodeId;
+        use ottla_base::types::NodeId;
+        use ottla_protocol::messages::partition_change_record::PartitionChangeRecord;
 
         let mut controller = TestController::with_brokers(2);
         controller.settings.idle_interval = None;

@@ -13,10 +13,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ottla_base::types::{NodeId, steps};
+use ottla_metadata::image::MetadataImage;
+
 use crate::controller::context::{Context, Rng};
 use crate::controller::cordon;
-use crate::metadata::image::MetadataImage;
-use crate::types::{NodeId, steps};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlacementError {

@@ -1,12 +1,13 @@
 //! AllocateProducerIds (key 67), version 0: gives a broker a block of producer ids. Blocks never overlap. Pure.
 
+use ottla_base::types::NodeId;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::allocate_producer_ids_request::AllocateProducerIdsRequest;
+use ottla_protocol::messages::allocate_producer_ids_response::AllocateProducerIdsResponse;
+use ottla_protocol::messages::producer_ids_record::ProducerIdsRecord;
+
 use crate::controller::context::Context;
 use crate::controller::request::{ControllerError, ControllerRequest, ControllerResult};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::allocate_producer_ids_request::AllocateProducerIdsRequest;
-use crate::protocol::messages::allocate_producer_ids_response::AllocateProducerIdsResponse;
-use crate::protocol::messages::producer_ids_record::ProducerIdsRecord;
-use crate::types::NodeId;
 
 const BLOCK_LEN: i32 = 1000;
 /// More than a cluster hands out. The ids of dozens of restores in a row still fit the numbers of JSON.

@@ -11,6 +11,25 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ottla_base::types::NodeId;
+use ottla_base::types::cold::ColdCollect;
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::topic::{LeaderRecoveryState, PartitionRegistration, Topic};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::alter_partition_reassignments_request::{
+    AlterPartitionReassignmentsRequest, ReassignablePartition,
+};
+use ottla_protocol::messages::alter_partition_reassignments_response::{
+    AlterPartitionReassignmentsResponse, ReassignablePartitionResponse, ReassignableTopicResponse,
+};
+use ottla_protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
+use ottla_protocol::messages::list_partition_reassignments_response::{
+    ListPartitionReassignmentsResponse, OngoingPartitionReassignment, OngoingTopicReassignment,
+};
+use ottla_protocol::messages::partition_change_record::PartitionChangeRecord;
+use ottla_protocol::wire::Text;
+
 use crate::controller::api_error::ApiError;
 use crate::controller::context::Context;
 use crate::controller::cordon;
@@ -19,24 +38,6 @@ use crate::controller::partition_change::{Election, NoLiveLeader, Target};
 use crate::controller::partitions::{check_replicas, default_directory};
 use crate::controller::request::{self, ControllerError, ControllerRequest, ControllerResult};
 use crate::controller::topics::BATCH_RECORDS_MAX;
-use crate::metadata::image::MetadataImage;
-use crate::metadata::topic::{LeaderRecoveryState, PartitionRegistration, Topic};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::messages::alter_partition_reassignments_request::{
-    AlterPartitionReassignmentsRequest, ReassignablePartition,
-};
-use crate::protocol::messages::alter_partition_reassignments_response::{
-    AlterPartitionReassignmentsResponse, ReassignablePartitionResponse, ReassignableTopicResponse,
-};
-use crate::protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
-use crate::protocol::messages::list_partition_reassignments_response::{
-    ListPartitionReassignmentsResponse, OngoingPartitionReassignment, OngoingTopicReassignment,
-};
-use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
-use crate::protocol::wire::Text;
-use crate::types::NodeId;
-use crate::types::cold::ColdCollect;
 
 #[cfg(test)]
 mod tests;

@@ -5,14 +5,15 @@
 
 use std::collections::BTreeSet;
 
-use crate::config::layers::Layers;
-use crate::config::replicas::{FACTOR, FULL_FACTOR, MIN_ISR, is_derived, own_factor_option};
+use ottla_base::types::NodeId;
+use ottla_base::types::cold::ColdCollect;
+use ottla_config::config::layers::Layers;
+use ottla_config::config::replicas::{FACTOR, FULL_FACTOR, MIN_ISR, is_derived, own_factor_option};
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::record::MetadataVersion;
+use ottla_metadata::topic::Topic;
+
 use crate::controller::features::ALSO_BROKER;
-use crate::metadata::image::MetadataImage;
-use crate::metadata::record::MetadataVersion;
-use crate::metadata::topic::Topic;
-use crate::types::NodeId;
-use crate::types::cold::ColdCollect;
 
 #[cfg(test)]
 mod tests;

@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::directory::health::Health;
-use crate::metadata::image::BrokerRegistration;
-use crate::metadata::topic::PartitionRegistration;
-use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
-use crate::types::DirectoryId;
-use crate::types::cold::ColdCollect;
+use ottla_base::types::DirectoryId;
+use ottla_base::types::cold::ColdCollect;
+use ottla_metadata::image::BrokerRegistration;
+use ottla_metadata::topic::PartitionRegistration;
+use ottla_protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
+use ottla_storage::directory::health::Health;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BrokerReport {

@@ -7,19 +7,19 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::types::{Instant, Offset};
+use ottla_client::client::envelope::Caller;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::wire::Request;
+use ottla_security::acl;
 use tokio::sync::oneshot;
 
-use crate::client::envelope::Caller;
 use crate::controller::context::Context;
 use crate::controller::mutation_quota::OverQuota;
 use crate::controller::sessions::Heartbeat;
-use crate::metadata::image::MetadataImage;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::wire::Request;
-use crate::security::acl;
-use crate::types::{Instant, Offset};
 
 /// For requests that carry no timeout of their own.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::config::alter::Changes;
-use crate::config::schemas::{OF_TOPICS, OWNER, PINNED, SchemaRules, TOPIC};
+use ottla_config::config::alter::Changes;
+use ottla_config::config::schemas::{OF_TOPICS, OWNER, PINNED, SchemaRules, TOPIC};
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::error::ErrorCode;
+
 use crate::controller::api_error::ApiError;
 use crate::controller::features::SCHEMAS;
-use crate::metadata::image::MetadataImage;
-use crate::protocol::error::ErrorCode;
 
 /// `options` are those that the topic has now.
 pub(super) fn check_changes(

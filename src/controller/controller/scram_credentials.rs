@@ -5,24 +5,25 @@
 
 use std::collections::BTreeMap;
 
+use ottla_base::types::cold::ColdCollect;
+use ottla_metadata::credentials::Credentials;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::alter_user_scram_credentials_request::{
+    AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
+};
+use ottla_protocol::messages::alter_user_scram_credentials_response::{
+    AlterUserScramCredentialsResponse, AlterUserScramCredentialsResult,
+};
+use ottla_protocol::messages::remove_user_scram_credential_record::RemoveUserScramCredentialRecord;
+use ottla_protocol::wire::Text;
+use ottla_security::sasl::scram::{self, Hash, ITERATIONS};
+
 use crate::controller::api_error::ApiError;
 use crate::controller::context::Context;
 use crate::controller::request::{ControllerError, ControllerRequest, ControllerResult};
 use crate::controller::tokens;
 use crate::controller::topics::BATCH_RECORDS_MAX;
-use crate::metadata::credentials::Credentials;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::messages::alter_user_scram_credentials_request::{
-    AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
-};
-use crate::protocol::messages::alter_user_scram_credentials_response::{
-    AlterUserScramCredentialsResponse, AlterUserScramCredentialsResult,
-};
-use crate::protocol::messages::remove_user_scram_credential_record::RemoveUserScramCredentialRecord;
-use crate::protocol::wire::Text;
-use crate::security::sasl::scram::{self, Hash, ITERATIONS};
-use crate::types::cold::ColdCollect;
 
 /// Of a name, and of a salt. Both are in a message that a client gets before it has logged in.
 const FIELD_BYTES_MAX: usize = 4 << 10;

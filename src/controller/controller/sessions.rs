@@ -11,9 +11,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::types::{BrokerEpoch, Instant, NodeId, Offset};
+use ottla_metadata::image::{BrokerRegistration, MetadataImage};
+
 use crate::controller::reports::BrokerReport;
-use crate::metadata::image::{BrokerRegistration, MetadataImage};
-use crate::types::{BrokerEpoch, Instant, NodeId, Offset};
 
 /// A sign that a broker is alive.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,20 +7,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::Instant;
+use ottla_base::types::bound::Bound;
 use ottla_base::{info, warn};
+use ottla_metadata::image::{MetadataImage, Provenance};
+use ottla_metadata::image_writer;
+use ottla_metadata::record::{MetadataVersion, encode};
 use tokio::sync::watch;
 
 use crate::controller::driver::StartError;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
-use crate::metadata::image::{MetadataImage, Provenance};
-use crate::metadata::image_writer;
-use crate::metadata::record::{MetadataVersion, encode};
 use crate::quorum::driver::Quorum;
 use crate::quorum::snapshot::SnapshotId;
-use crate::types::Instant;
-use crate::types::bound::Bound;
 
 pub struct SnapshotGenerator {
     pub env: DynEnv,

@@ -5,32 +5,31 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::config::layers::Layers;
-use crate::controller::broker_heartbeat;
+use ottla_base::types::{BrokerEpoch, DirectoryId, IncarnationId, Instant, NodeId, Offset};
+use ottla_config::config::layers::Layers;
+use ottla_metadata::authorizer::Access;
+use ottla_metadata::image::{BrokerRegistration, ConfigResource, MetadataImage};
+use ottla_metadata::record::{MetadataVersion, encode};
+use ottla_metadata::topic::{PartitionRegistration, Topic};
+use ottla_protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
+use ottla_protocol::messages::broker_heartbeat_response::BrokerHeartbeatResponse;
+use ottla_protocol::messages::broker_registration_request::{BrokerRegistrationRequest, Listener};
+use ottla_protocol::messages::config_record::ConfigRecord;
+use ottla_protocol::messages::create_topics_request::{
+    CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest,
+};
+use ottla_protocol::messages::feature_level_record::FeatureLevelRecord;
+use ottla_protocol::messages::{MetadataRecord, decode_metadata_record};
+use ottla_protocol::wire::Text;
+
 use crate::controller::context::{Context, Rng, Settings};
-use crate::controller::features;
 use crate::controller::heartbeat_scans::HeartbeatScans;
-use crate::controller::min_isr;
 use crate::controller::mutation_quota::MutationQuota;
 use crate::controller::request::{ControllerRequest, ControllerResult};
 use crate::controller::sessions::{Heartbeat, Sessions};
 use crate::controller::topic_index::TopicIndex;
-use crate::metadata::authorizer::Access;
-use crate::metadata::image::{BrokerRegistration, ConfigResource, MetadataImage};
-use crate::metadata::record::{MetadataVersion, encode};
-use crate::metadata::topic::{PartitionRegistration, Topic};
-use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
-use crate::protocol::messages::broker_heartbeat_response::BrokerHeartbeatResponse;
-use crate::protocol::messages::broker_registration_request::{BrokerRegistrationRequest, Listener};
-use crate::protocol::messages::config_record::ConfigRecord;
-use crate::protocol::messages::create_topics_request::{
-    CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest,
-};
-use crate::protocol::messages::feature_level_record::FeatureLevelRecord;
-use crate::protocol::messages::{MetadataRecord, decode_metadata_record};
-use crate::protocol::wire::Text;
+use crate::controller::{broker_heartbeat, features, min_isr};
 use crate::quorum::raft::voter_changes::KRaftVersion;
-use crate::types::{BrokerEpoch, DirectoryId, IncarnationId, Instant, NodeId, Offset};
 
 pub fn broker(id: i32) -> BrokerRegistration {
     BrokerRegistration {

@@ -4,24 +4,25 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use ottla_base::types::Uuid;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::create_delegation_token_request::CreateDelegationTokenRequest;
+use ottla_protocol::messages::create_delegation_token_response::CreateDelegationTokenResponse;
+use ottla_protocol::messages::delegation_token_record::DelegationTokenRecord;
+use ottla_protocol::messages::expire_delegation_token_request::ExpireDelegationTokenRequest;
+use ottla_protocol::messages::expire_delegation_token_response::ExpireDelegationTokenResponse;
+use ottla_protocol::messages::remove_delegation_token_record::RemoveDelegationTokenRecord;
+use ottla_protocol::messages::renew_delegation_token_request::RenewDelegationTokenRequest;
+use ottla_protocol::messages::renew_delegation_token_response::RenewDelegationTokenResponse;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::{Operation, ResourceType};
+use ottla_security::principal::{Principal, USER};
+use ottla_security::sasl::delegation::{self, TokenSettings};
+
 use crate::controller::context::Context;
 use crate::controller::request::{ControllerError, ControllerRequest, ControllerResult};
 use crate::controller::topics::BATCH_RECORDS_MAX;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::messages::create_delegation_token_request::CreateDelegationTokenRequest;
-use crate::protocol::messages::create_delegation_token_response::CreateDelegationTokenResponse;
-use crate::protocol::messages::delegation_token_record::DelegationTokenRecord;
-use crate::protocol::messages::expire_delegation_token_request::ExpireDelegationTokenRequest;
-use crate::protocol::messages::expire_delegation_token_response::ExpireDelegationTokenResponse;
-use crate::protocol::messages::remove_delegation_token_record::RemoveDelegationTokenRecord;
-use crate::protocol::messages::renew_delegation_token_request::RenewDelegationTokenRequest;
-use crate::protocol::messages::renew_delegation_token_response::RenewDelegationTokenResponse;
-use crate::protocol::wire::Text;
-use crate::security::acl::{Operation, ResourceType};
-use crate::security::principal::{Principal, USER};
-use crate::security::sasl::delegation::{self, TokenSettings};
-use crate::types::Uuid;
 
 /// Every user may create tokens, and every node keeps them in memory.
 const TOKENS_MAX: usize = 100_000;

@@ -9,11 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::metadata::image::MetadataImage;
-use crate::metadata::map::CowMap;
-use crate::metadata::topic::{PartitionRegistration, Topic};
-use crate::types::work_count::WorkCount;
-use crate::types::{NodeId, TopicId, TopicIdPartition};
+use ottla_base::types::work_count::WorkCount;
+use ottla_base::types::{NodeId, TopicId, TopicIdPartition};
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::map::CowMap;
+use ottla_metadata::topic::{PartitionRegistration, Topic};
 
 #[derive(Clone, Default)]
 pub struct TopicIndex {

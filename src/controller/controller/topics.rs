@@ -13,15 +13,36 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::config::alter::{self, Changes, ResourceType};
-use crate::config::layers::{Layers, Source};
-use crate::config::mirror::OF_MIRRORS;
-use crate::config::option::{Opt, find};
-use crate::config::replicas::{FACTOR, MIN_ISR, is_derived};
-use crate::config::schemas::OF_TOPICS;
-use crate::config::store::TIERED;
-use crate::config::stored::STORED_BY_TOPICS;
-use crate::config::topic::{TOPIC_OPTIONS, fallbacks};
+use ottla_base::types::TopicId;
+use ottla_base::types::cold::{ColdCollect, ColdSort};
+use ottla_config::config::alter::{self, Changes, ResourceType};
+use ottla_config::config::layers::{Layers, Source};
+use ottla_config::config::mirror::OF_MIRRORS;
+use ottla_config::config::option::{Opt, find};
+use ottla_config::config::replicas::{FACTOR, MIN_ISR, is_derived};
+use ottla_config::config::schemas::OF_TOPICS;
+use ottla_config::config::store::TIERED;
+use ottla_config::config::stored::STORED_BY_TOPICS;
+use ottla_config::config::topic::{TOPIC_OPTIONS, fallbacks};
+use ottla_metadata::image::ConfigResource;
+use ottla_metadata::record::MetadataVersion;
+use ottla_metadata::topic::NAME_LEN_MAX;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::config_record::ConfigRecord;
+use ottla_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
+use ottla_protocol::messages::create_topics_response::{
+    CreatableTopicConfigs, CreatableTopicResult, CreateTopicsResponse,
+};
+use ottla_protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
+use ottla_protocol::messages::delete_topics_response::{
+    DeletableTopicResult, DeleteTopicsResponse,
+};
+use ottla_protocol::messages::remove_topic_record::RemoveTopicRecord;
+use ottla_protocol::messages::topic_record::TopicRecord;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::Operation;
+
 use crate::controller::api_error::ApiError;
 use crate::controller::context::Context;
 use crate::controller::min_isr::MinIsrRule;
@@ -29,26 +50,6 @@ use crate::controller::partitions::{self, PartitionAssignment};
 use crate::controller::placement::SharedPlacer;
 use crate::controller::request::{self, ControllerError, ControllerRequest, ControllerResult};
 use crate::controller::{bootstrap, replication_factor};
-use crate::metadata::image::ConfigResource;
-use crate::metadata::record::MetadataVersion;
-use crate::metadata::topic::NAME_LEN_MAX;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::messages::config_record::ConfigRecord;
-use crate::protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
-use crate::protocol::messages::create_topics_response::{
-    CreatableTopicConfigs, CreatableTopicResult, CreateTopicsResponse,
-};
-use crate::protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
-use crate::protocol::messages::delete_topics_response::{
-    DeletableTopicResult, DeleteTopicsResponse,
-};
-use crate::protocol::messages::remove_topic_record::RemoveTopicRecord;
-use crate::protocol::messages::topic_record::TopicRecord;
-use crate::protocol::wire::Text;
-use crate::security::acl::Operation;
-use crate::types::TopicId;
-use crate::types::cold::{ColdCollect, ColdSort};
 
 #[cfg(test)]
 mod tests;
@@ -403,13 +404,13 @@ fn effective_configs(
 }
 
 fn inherited(option: &'static Opt, layers: &Layers) -> (Source, Option<String>) {
-    use crate::config::broker::BROKER_OPTIONS;
+    use ottla_config::config::broker::BROKER_OPTIONS;
 
     let names = option.broker_name.map(fallbacks).unwrap_or_default();
     let broker_options = names.iter().filter_map(|(name, _)| find(BROKER_OPTIONS, name));
     let set = broker_options.flat_map(|broker_option| layers.values(broker_option)).next();
     let source = set.map_or(Source::Default, |(source, _)| source);
-    let value = crate::config::topic::inherited(option, layers);
+    let value = ottla_config::config::topic::inherited(option, layers);
     (source, value.ok().flatten())
 }
 

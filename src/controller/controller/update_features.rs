@@ -8,23 +8,24 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::config::replicas::MIN_ISR;
+use ottla_base::types::cold::ColdCollect;
+use ottla_config::config::replicas::MIN_ISR;
+use ottla_metadata::image::{ConfigResource, FeatureRange};
+use ottla_metadata::record::{METADATA_VERSION, MetadataVersion};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::config_record::ConfigRecord;
+use ottla_protocol::messages::feature_level_record::FeatureLevelRecord;
+use ottla_protocol::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
+use ottla_protocol::messages::update_features_response::{
+    UpdatableFeatureResult, UpdateFeaturesResponse,
+};
+use ottla_protocol::wire::Text;
+
 use crate::controller::api_error::ApiError;
 use crate::controller::context::Context;
 use crate::controller::features::{ELR_VERSION, FEATURES, KRAFT_VERSION};
 use crate::controller::request::{self, ControllerError, ControllerRequest, ControllerResult};
-use crate::metadata::image::{ConfigResource, FeatureRange};
-use crate::metadata::record::{METADATA_VERSION, MetadataVersion};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::messages::config_record::ConfigRecord;
-use crate::protocol::messages::feature_level_record::FeatureLevelRecord;
-use crate::protocol::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
-use crate::protocol::messages::update_features_response::{
-    UpdatableFeatureResult, UpdateFeaturesResponse,
-};
-use crate::protocol::wire::Text;
-use crate::types::cold::ColdCollect;
 
 #[cfg(test)]
 mod tests;

@@ -2,20 +2,20 @@
 //! log. Pure.
 
 use bytes::Bytes;
+use ottla_base::types::{DirectoryId, NodeId, Offset};
+use ottla_protocol::messages::kraft_version_record::KRaftVersionRecord;
+use ottla_protocol::messages::leader_change_message::{self, LeaderChangeMessage};
+use ottla_protocol::messages::snapshot_header_record::SnapshotHeaderRecord;
+use ottla_protocol::messages::voters_record::{self, Endpoint, KRaftVersionFeature, VotersRecord};
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::control::{ControlKeyError, ControlType};
+use ottla_protocol::records::record::RecordError;
+use ottla_protocol::wire::reader::Reader;
+use ottla_protocol::wire::writer::Writer;
+use ottla_protocol::wire::{DecodeError, Message, Text};
 
-use crate::protocol::messages::kraft_version_record::KRaftVersionRecord;
-use crate::protocol::messages::leader_change_message::{self, LeaderChangeMessage};
-use crate::protocol::messages::snapshot_header_record::SnapshotHeaderRecord;
-use crate::protocol::messages::voters_record::{self, Endpoint, KRaftVersionFeature, VotersRecord};
-use crate::protocol::records::batch::Batch;
-use crate::protocol::records::control::{ControlKeyError, ControlType};
-use crate::protocol::records::record::RecordError;
-use crate::protocol::wire::reader::Reader;
-use crate::protocol::wire::writer::Writer;
-use crate::protocol::wire::{DecodeError, Message, Text};
 use crate::quorum::log_history::LogHistory;
 use crate::quorum::voters::{ReplicaKey, Voter, VoterEndpoint, VoterSet};
-use crate::types::{DirectoryId, NodeId, Offset};
 
 /// Records of the metadata log are small, and never compressed by Kafka or us.
 pub const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;

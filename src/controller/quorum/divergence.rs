@@ -1,9 +1,10 @@
 //! Compares the log of a follower with that of the leader, by leader epochs (KIP-595). Pure.
 
-use crate::log::epochs::{EpochEndOffset, LeaderEpochs};
+use ottla_base::types::{LeaderEpoch, Offset};
+use ottla_storage::log::epochs::{EpochEndOffset, LeaderEpochs};
+
 use crate::quorum::raft::messages::FetchCheck;
 use crate::quorum::snapshot::SnapshotId;
-use crate::types::{LeaderEpoch, Offset};
 
 /// The part of a log that the comparison needs.
 pub struct LogSummary<'a> {

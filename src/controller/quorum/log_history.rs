@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::types::Offset;
+use ottla_base::types::Offset;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogHistory<T>(BTreeMap<Offset, T>);

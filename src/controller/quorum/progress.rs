@@ -7,8 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ottla_base::types::{Instant, NodeId, Offset};
+
 use crate::quorum::voters::{ReplicaKey, VoterSet};
-use crate::types::{Instant, NodeId, Offset};
 
 /// An observer is forgotten when it has not fetched for this time.
 const OBSERVER_IDLE_MAX: Duration = Duration::from_secs(300);
@@ -179,9 +180,10 @@ impl Progress {
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::types::DirectoryId;
+
     use super::*;
     use crate::quorum::voters::Voter;
-    use crate::types::DirectoryId;
 
     const NOW: Instant = Instant(Duration::from_secs(1));
 

@@ -14,6 +14,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ottla_base::types::cold::ColdSort;
+use ottla_base::types::{Instant, LeaderEpoch, NodeId, Offset};
+
 use crate::quorum::control::{ControlRecord, ControlState, LogId};
 use crate::quorum::progress::Progress;
 use crate::quorum::raft::catch_up::CatchUp;
@@ -25,8 +28,6 @@ use crate::quorum::raft::messages::{
 use crate::quorum::snapshot::SnapshotId;
 use crate::quorum::state::QuorumState;
 use crate::quorum::voters::{ReplicaKey, Voter, VoterEndpoint, VoterSet};
-use crate::types::cold::ColdSort;
-use crate::types::{Instant, LeaderEpoch, NodeId, Offset};
 
 mod ballot;
 mod catch_up;

@@ -4,25 +4,24 @@
 //! batch with the footer. Their offsets start at 0. A file with its final name is complete, because
 //! it is synced before it is renamed. Other files are left over from a crash.
 
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
 
 use bytes::{Bytes, BytesMut};
+use ottla_base::env::disk::{Disk, File, Open};
+use ottla_base::types::bound::Bound;
+use ottla_base::types::{LeaderEpoch, Offset};
+use ottla_protocol::messages::snapshot_footer_record::SnapshotFooterRecord;
+use ottla_protocol::messages::snapshot_header_record::SnapshotHeaderRecord;
+use ottla_protocol::records::batch::{Batch, BatchError};
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use ottla_protocol::records::control::ControlType;
+use ottla_protocol::records::record::RecordError;
+use ottla_storage::log::atomic_write;
+use ottla_storage::log::write_error::WriteError;
 
-use crate::env::disk::{Disk, File, Open};
-use crate::log::atomic_write;
-use crate::log::write_error::WriteError;
-use crate::protocol::messages::snapshot_footer_record::SnapshotFooterRecord;
-use crate::protocol::messages::snapshot_header_record::SnapshotHeaderRecord;
-use crate::protocol::records::batch::{Batch, BatchError};
-use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
-use crate::protocol::records::control::ControlType;
-use crate::protocol::records::record::RecordError;
 use crate::quorum::control::{self, ControlError, ControlRecord, DECOMPRESSED_BYTES_MAX, LogId};
 use crate::quorum::voters::VoterSet;
-use crate::types::bound::Bound;
-use crate::types::{LeaderEpoch, Offset};
 
 const SUFFIX: &str = ".checkpoint";
 const PART_SUFFIX: &str = ".checkpoint.part";
@@ -351,9 +350,10 @@ fn holds_footer(batch: &Batch) -> Result<bool, ControlError> {
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::types::{DirectoryId, NodeId};
+
     use super::*;
     use crate::quorum::voters::{ReplicaKey, Voter, VoterEndpoint};
-    use crate::types::{DirectoryId, NodeId};
 
     const ID: SnapshotId = SnapshotId { end: Offset(97), epoch: LeaderEpoch(1) };
 

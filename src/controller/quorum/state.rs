@@ -2,11 +2,11 @@
 //!
 //! Version 0 is written under kraft.version 0, version 1 (with the voted directory) above.
 
+use ottla_base::types::{DirectoryId, LeaderEpoch, NodeId};
+use ottla_protocol::records;
 use serde_json::{Map, Value};
 
-use crate::protocol::records;
 use crate::quorum::voters::ReplicaKey;
-use crate::types::{DirectoryId, LeaderEpoch, NodeId};
 
 pub const FILE_NAME: &str = "quorum-state";
 

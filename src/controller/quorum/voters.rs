@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::RangeInclusive;
 
-use crate::types::cold::ColdCollect;
-use crate::types::{DirectoryId, NodeId};
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{DirectoryId, NodeId};
 
 /// A replica. `directory` is `None` if it was never recorded (kraft.version 0).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

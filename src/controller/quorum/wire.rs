@@ -2,23 +2,24 @@
 //!
 //! Each request is about the one partition of the metadata log. Pure.
 
-use crate::log::epochs::EpochEndOffset;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::begin_quorum_epoch_request::{self, BeginQuorumEpochRequest};
-use crate::protocol::messages::begin_quorum_epoch_response::{self, BeginQuorumEpochResponse};
-use crate::protocol::messages::end_quorum_epoch_request::{self, EndQuorumEpochRequest};
-use crate::protocol::messages::end_quorum_epoch_response::{self, EndQuorumEpochResponse};
-use crate::protocol::messages::fetch_request::{self, FetchRequest, ReplicaState};
-use crate::protocol::messages::fetch_response::{self, FetchResponse, FetchableTopicResponse};
-use crate::protocol::messages::vote_request::{self, VoteRequest};
-use crate::protocol::messages::vote_response::{self, VoteResponse};
-use crate::protocol::wire::{Records, Text};
+use ottla_base::types::{DirectoryId, LeaderEpoch, NodeId, Offset, TopicId};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::begin_quorum_epoch_request::{self, BeginQuorumEpochRequest};
+use ottla_protocol::messages::begin_quorum_epoch_response::{self, BeginQuorumEpochResponse};
+use ottla_protocol::messages::end_quorum_epoch_request::{self, EndQuorumEpochRequest};
+use ottla_protocol::messages::end_quorum_epoch_response::{self, EndQuorumEpochResponse};
+use ottla_protocol::messages::fetch_request::{self, FetchRequest, ReplicaState};
+use ottla_protocol::messages::fetch_response::{self, FetchResponse, FetchableTopicResponse};
+use ottla_protocol::messages::vote_request::{self, VoteRequest};
+use ottla_protocol::messages::vote_response::{self, VoteResponse};
+use ottla_protocol::wire::{Records, Text};
+use ottla_storage::log::epochs::EpochEndOffset;
+
 use crate::quorum::raft::messages::{
     self, BeginEpochRequest, EndEpochRequest, FetchCheck, RequestError, Response, ResponseBody,
 };
 use crate::quorum::snapshot::SnapshotId;
 use crate::quorum::voters::{ReplicaKey, VoterEndpoint};
-use crate::types::{DirectoryId, LeaderEpoch, NodeId, Offset, TopicId};
 
 pub mod voter_changes;
 

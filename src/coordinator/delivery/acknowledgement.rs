@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::protocol::acknowledge::AcknowledgeType;
+use ottla_protocol::acknowledge::AcknowledgeType;
 
 /// Offsets of one partition, as a request has them.
 #[derive(Clone, Debug, PartialEq, Eq)]

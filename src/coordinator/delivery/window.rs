@@ -11,12 +11,13 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use ottla_base::types::Instant;
+use ottla_protocol::acknowledge::AcknowledgeType;
+use ottla_protocol::wire::Text;
+
 use crate::delivery::acknowledgement::{AcknowledgeError, Acknowledgement};
 use crate::delivery::ranges::RangeMap;
 use crate::delivery::stored::{self, Outcome, StoredState};
-use crate::protocol::acknowledge::AcknowledgeType;
-use crate::protocol::wire::Text;
-use crate::types::Instant;
 
 pub mod acquire;
 #[cfg(test)]

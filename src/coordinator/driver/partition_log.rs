@@ -3,17 +3,17 @@
 use std::io;
 
 use bytes::Bytes;
+use ottla_base::types::{LeaderEpoch, Offset, VerificationGuard};
+use ottla_protocol::records::validate::ValidationError;
+use ottla_storage::log::append::AppendError;
+use ottla_storage::log::producer_state::ProducerError;
+use ottla_storage::log::txn_marker::TxnMarker;
+use ottla_storage::partition::led_partition::LedPartition;
+use ottla_storage::partition::produce::ProduceError;
+use ottla_storage::partition::replica::LeadershipError;
 
 use super::Log;
-use crate::log::append::AppendError;
-use crate::log::producer_state::ProducerError;
-use crate::log::txn_marker::TxnMarker;
-use crate::partition::led_partition::LedPartition;
-use crate::partition::produce::ProduceError;
-use crate::partition::replica::LeadershipError;
-use crate::protocol::records::validate::ValidationError;
 use crate::runtime::WriteError;
-use crate::types::{LeaderEpoch, Offset, VerificationGuard};
 
 impl Log for LedPartition {
     fn epoch(&self) -> LeaderEpoch {

@@ -3,11 +3,11 @@
 use std::sync::atomic::AtomicBool;
 
 use ottla_os::TokioEnv;
+use ottla_protocol::messages::offset_commit_value::OffsetCommitValue;
 
 use super::*;
 use crate::group::tests::CONFIG;
 use crate::group::{Groups, record};
-use crate::protocol::messages::offset_commit_value::OffsetCommitValue;
 
 /// It has one record of an earlier leader, an offset of the group "g".
 #[derive(Default)]

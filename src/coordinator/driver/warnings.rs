@@ -4,15 +4,15 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::retry_warning::RetryWarning;
+use ottla_base::types::{Instant, Offset};
 use ottla_base::{info, warn};
 
 use crate::driver::{Coordinator, Led, Log};
-use crate::env::Env;
-use crate::env::clock::Clock;
 use crate::memory::{MemoryLimit, Usage};
 use crate::runtime::{FailedAppend, StateMachine, WriteError};
-use crate::types::retry_warning::RetryWarning;
-use crate::types::{Instant, Offset};
 
 const LOAD_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -127,8 +127,9 @@ fn is_due(warned_at: &mut Option<Instant>, interval: Duration, now: Instant) -> 
 
 #[cfg(test)]
 mod tests {
+    use ottla_protocol::wire::Text;
+
     use super::*;
-    use crate::protocol::wire::Text;
 
     fn at(seconds: u64) -> Instant {
         Instant(Duration::from_secs(seconds))

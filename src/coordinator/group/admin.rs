@@ -2,22 +2,23 @@
 
 use std::collections::BTreeMap;
 
-use crate::client::group::assignor::decode_assignment;
-use crate::client::group::tasks::Inputs;
+use ottla_base::types::TopicIdPartition;
+use ottla_base::types::client_key::ClientKey;
+use ottla_client::client::group::assignor::decode_assignment;
+use ottla_client::client::group::tasks::Inputs;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::consumer_group_describe_response;
+use ottla_protocol::messages::describe_groups_response::DescribedGroup;
+use ottla_protocol::messages::list_groups_response::ListedGroup;
+use ottla_protocol::wire::Text;
+
 use crate::group::classic::{CONSUMER, State};
 use crate::group::consumer::assignor::Assignor;
 use crate::group::kind::GroupKind;
 use crate::group::{Group, GroupContext, GroupError, Groups};
-use crate::metadata::image::MetadataImage;
 use crate::notice::Notice;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::consumer_group_describe_response;
-use crate::protocol::messages::describe_groups_response::DescribedGroup;
-use crate::protocol::messages::list_groups_response::ListedGroup;
-use crate::protocol::wire::Text;
 use crate::runtime::WriteError;
-use crate::types::TopicIdPartition;
-use crate::types::client_key::ClientKey;
 
 /// The state in descriptions of groups that do not exist.
 const DEAD: &str = "Dead";

@@ -12,6 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::wire::{EncodeError, Text};
+
 use self::change::Change;
 use self::membership::MemberAlarms;
 use self::reconcile::CurrentAssignment;
@@ -20,8 +23,6 @@ use self::target::Assignment;
 use crate::group::job::JobSlot;
 use crate::group::kind::GroupKind;
 use crate::group::{GroupConfig, GroupContext};
-use crate::metadata::image::MetadataImage;
-use crate::protocol::wire::{EncodeError, Text};
 use crate::runtime::Record;
 
 pub mod change;

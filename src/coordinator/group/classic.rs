@@ -10,14 +10,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::consumer_protocol_subscription::ConsumerProtocolSubscription;
+use ottla_protocol::messages::group_metadata_value::GroupMetadataValue;
+use ottla_protocol::messages::join_group_request::JoinGroupRequestProtocol;
+use ottla_protocol::wire::reader::Reader;
+use ottla_protocol::wire::{Message, Text};
+
 use crate::group::member::{Member, have_common_protocol};
 use crate::group::{GroupContext, GroupTimer};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::consumer_protocol_subscription::ConsumerProtocolSubscription;
-use crate::protocol::messages::group_metadata_value::GroupMetadataValue;
-use crate::protocol::messages::join_group_request::JoinGroupRequestProtocol;
-use crate::protocol::wire::reader::Reader;
-use crate::protocol::wire::{Message, Text};
 use crate::runtime::{Alarm, Record, WriteError};
 
 /// The protocol type of consumers. Others (Connect, schema registries) are opaque to us.

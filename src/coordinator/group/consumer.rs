@@ -7,6 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ottla_base::types::TopicIdPartition;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::messages::consumer_group_member_metadata_value::{
+    ClassicMemberMetadata, ClassicProtocol, ConsumerGroupMemberMetadataValue,
+};
+use ottla_protocol::messages::consumer_group_regular_expression_value::ConsumerGroupRegularExpressionValue;
+use ottla_protocol::messages::offset_commit_request::OffsetCommitRequestTopic;
+use ottla_protocol::wire::{EncodeError, Text};
 
 use self::assignor::Assignor;
 use self::lookup::Lookups;
@@ -19,15 +27,7 @@ use crate::group::assigned::{AssignedGroup, Member, Protocol};
 use crate::group::classic::CONSUMER;
 use crate::group::kind::GroupKind;
 use crate::group::{GroupConfig, GroupContext, size};
-use crate::metadata::image::MetadataImage;
-use crate::protocol::messages::consumer_group_member_metadata_value::{
-    ClassicMemberMetadata, ClassicProtocol, ConsumerGroupMemberMetadataValue,
-};
-use crate::protocol::messages::consumer_group_regular_expression_value::ConsumerGroupRegularExpressionValue;
-use crate::protocol::messages::offset_commit_request::OffsetCommitRequestTopic;
-use crate::protocol::wire::{EncodeError, Text};
 use crate::runtime::Record;
-use crate::types::TopicIdPartition;
 
 pub mod assignor;
 mod classic_member;

@@ -7,14 +7,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_base::types::Offset;
+use ottla_base::types::cold::ColdCollect;
+use ottla_protocol::wire::Text;
+
 use crate::group::classic::State;
 use crate::group::kind::GroupKind;
 use crate::group::offsets::{CommittedOffset, Offsets};
 use crate::group::{Group, GroupContext, GroupTimer, Groups};
-use crate::protocol::wire::Text;
 use crate::runtime::WriteError;
-use crate::types::Offset;
-use crate::types::cold::ColdCollect;
 
 const DELETION_RETRY_MS: u64 = 5000;
 

@@ -8,13 +8,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::types::Instant;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::wire::Text;
+
 use crate::group::assigned::{AssignedGroup, Protocol};
 use crate::group::kind::GroupKind;
 use crate::group::{GroupContext, Groups};
-use crate::metadata::image::MetadataImage;
-use crate::protocol::wire::Text;
 use crate::runtime::WriteError;
-use crate::types::Instant;
 
 /// After the log has refused a result.
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);

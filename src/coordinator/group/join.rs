@@ -1,16 +1,17 @@
 //! Handles JoinGroup of a classic group: checks the member, assigns its id, and decides whether the group
 //! must rebalance.
 
+use ottla_base::types::Uuid;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::join_group_request::JoinGroupRequest;
+use ottla_protocol::messages::join_group_response::JoinGroupResponse;
+use ottla_protocol::messages::sync_group_response::SyncGroupResponse;
+use ottla_protocol::wire::Text;
+
 use crate::group::classic::{ClassicGroup, State};
 use crate::group::member::Member;
 use crate::group::{GroupContext, GroupResponse, GroupTimer};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::join_group_request::JoinGroupRequest;
-use crate::protocol::messages::join_group_response::JoinGroupResponse;
-use crate::protocol::messages::sync_group_response::SyncGroupResponse;
-use crate::protocol::wire::Text;
 use crate::runtime::{Alarm, RequestId};
-use crate::types::Uuid;
 
 /// From here on a member must come back with the id that it was given (KIP-394).
 pub const MEMBER_ID_REQUIRED_SINCE: i16 = 4;

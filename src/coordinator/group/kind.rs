@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::wire::{EncodeError, Text};
+
 use crate::group::assigned::change::Change;
 use crate::group::assigned::{AssignedGroup, Protocol};
 use crate::group::classic::ClassicGroup;
@@ -9,8 +12,6 @@ use crate::group::consumer::ConsumerGroup;
 use crate::group::share::ShareGroup;
 use crate::group::streams::StreamsGroup;
 use crate::group::{Group, GroupContext, GroupError, GroupTimer, Groups, record};
-use crate::metadata::image::MetadataImage;
-use crate::protocol::wire::{EncodeError, Text};
 use crate::runtime::Record;
 
 #[derive(Clone)]

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use ottla_base::types::cold::ColdCollect;
+use ottla_protocol::messages::describe_groups_response::DescribedGroupMember;
+use ottla_protocol::messages::group_metadata_value::MemberMetadata;
+use ottla_protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
+use ottla_protocol::messages::join_group_response::JoinGroupResponseMember;
+use ottla_protocol::wire::Text;
 
-use crate::protocol::messages::describe_groups_response::DescribedGroupMember;
-use crate::protocol::messages::group_metadata_value::MemberMetadata;
-use crate::protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
-use crate::protocol::messages::join_group_response::JoinGroupResponseMember;
-use crate::protocol::wire::Text;
 use crate::runtime::{Alarm, RequestId};
-use crate::types::cold::ColdCollect;
 
 #[derive(Clone, Debug)]
 pub struct Member {

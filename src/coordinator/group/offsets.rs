@@ -2,18 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{Offset, TopicId};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::offset_commit_request::OffsetCommitRequest;
+use ottla_protocol::messages::offset_commit_value::OffsetCommitValue;
+use ottla_protocol::wire::Text;
+use ottla_storage::log::txn_marker::TxnMarker;
+
 use crate::group::classic::{ClassicGroup, State};
 use crate::group::kind::GroupKind;
 use crate::group::uncommitted::Change;
 use crate::group::{Group, GroupContext, Groups, record, size};
-use crate::log::txn_marker::TxnMarker;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::offset_commit_request::OffsetCommitRequest;
-use crate::protocol::messages::offset_commit_value::OffsetCommitValue;
-use crate::protocol::wire::Text;
 use crate::runtime::{InTransaction, Record, StateMachine, WriteError};
-use crate::types::cold::ColdCollect;
-use crate::types::{Offset, TopicId};
 
 /// The most bytes that the id of a group may take in the keys of one commit.
 const GROUP_ID_BYTES_MAX: usize = 16 << 20;

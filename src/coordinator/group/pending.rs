@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use ottla_base::types::{Offset, ProducerId};
+use ottla_protocol::messages::offset_commit_value::OffsetCommitValue;
+use ottla_protocol::wire::Text;
+
 use crate::group::offsets::Offsets;
-use crate::protocol::messages::offset_commit_value::OffsetCommitValue;
-use crate::protocol::wire::Text;
-use crate::types::{Offset, ProducerId};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PendingOffsets(BTreeMap<ProducerId, Offsets>);

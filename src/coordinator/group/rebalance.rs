@@ -1,10 +1,11 @@
 //! The rebalance of a classic group: from one generation to the next.
 
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::wire::Text;
+
 use crate::group::classic::{ClassicGroup, InitialDelay, State};
 use crate::group::{GroupContext, GroupResponse, GroupTimer};
 use crate::notice::Notice;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::wire::Text;
 
 /// Members choose their rebalance timeout. With 0 the timer would never rest.
 const STATIC_WAIT_MIN_MS: u64 = 100;

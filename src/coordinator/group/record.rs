@@ -4,19 +4,19 @@
 //! ignored, because a newer coordinator may have written them.
 
 use bytes::Bytes;
+use ottla_protocol::messages::group_metadata_key::GroupMetadataKey;
+use ottla_protocol::messages::group_metadata_value::GroupMetadataValue;
+use ottla_protocol::messages::legacy_offset_commit_key::LegacyOffsetCommitKey;
+use ottla_protocol::messages::legacy_offset_commit_value::LegacyOffsetCommitValue;
+use ottla_protocol::messages::offset_commit_key::OffsetCommitKey;
+use ottla_protocol::messages::offset_commit_value::OffsetCommitValue;
+use ottla_protocol::wire::reader::Reader;
+use ottla_protocol::wire::writer::Writer;
+use ottla_protocol::wire::{DecodeError, EncodeError, Message, Text};
 
 use crate::group::assigned::change::Change;
 use crate::group::consumer::record::ConsumerRecord;
 use crate::group::{consumer, share, streams};
-use crate::protocol::messages::group_metadata_key::GroupMetadataKey;
-use crate::protocol::messages::group_metadata_value::GroupMetadataValue;
-use crate::protocol::messages::legacy_offset_commit_key::LegacyOffsetCommitKey;
-use crate::protocol::messages::legacy_offset_commit_value::LegacyOffsetCommitValue;
-use crate::protocol::messages::offset_commit_key::OffsetCommitKey;
-use crate::protocol::messages::offset_commit_value::OffsetCommitValue;
-use crate::protocol::wire::reader::Reader;
-use crate::protocol::wire::writer::Writer;
-use crate::protocol::wire::{DecodeError, EncodeError, Message, Text};
 use crate::runtime::{Record, ReplayError};
 
 const KEY_VERSION: i16 = 0;

@@ -4,20 +4,20 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use ottla_base::types::cold::ColdCollect;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::heartbeat_request::HeartbeatRequest;
+use ottla_protocol::messages::leave_group_request::MemberIdentity;
+use ottla_protocol::messages::leave_group_response::MemberResponse;
+use ottla_protocol::messages::sync_group_request::SyncGroupRequest;
+use ottla_protocol::messages::sync_group_response::SyncGroupResponse;
+use ottla_protocol::wire::Text;
 
 use crate::group::classic::{ClassicGroup, State};
 use crate::group::{GroupContext, GroupResponse, GroupTimer};
 use crate::memory::Growth;
 use crate::notice::{LEFT, Notice, SESSION_EXPIRED};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::heartbeat_request::HeartbeatRequest;
-use crate::protocol::messages::leave_group_request::MemberIdentity;
-use crate::protocol::messages::leave_group_response::MemberResponse;
-use crate::protocol::messages::sync_group_request::SyncGroupRequest;
-use crate::protocol::messages::sync_group_response::SyncGroupResponse;
-use crate::protocol::wire::Text;
 use crate::runtime::RequestId;
-use crate::types::cold::ColdCollect;
 
 impl ClassicGroup {
     pub fn on_sync(

@@ -5,6 +5,11 @@
 
 use std::sync::Arc;
 
+use ottla_base::types::TopicIdPartition;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::messages::share_group_member_metadata_value::ShareGroupMemberMetadataValue;
+use ottla_protocol::wire::{EncodeError, Text};
+
 use self::state::{StateProgress, StateTopics};
 use crate::group::assigned::change::Change;
 use crate::group::assigned::settings::GroupSettings;
@@ -13,11 +18,7 @@ use crate::group::assigned::target::Assignment;
 use crate::group::assigned::{AssignedGroup, Member, Protocol};
 use crate::group::kind::GroupKind;
 use crate::group::{GroupConfig, size};
-use crate::metadata::image::MetadataImage;
-use crate::protocol::messages::share_group_member_metadata_value::ShareGroupMemberMetadataValue;
-use crate::protocol::wire::{EncodeError, Text};
 use crate::runtime::Record;
-use crate::types::TopicIdPartition;
 
 mod assignor;
 mod describe;

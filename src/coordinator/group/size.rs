@@ -1,16 +1,17 @@
 //! Estimates of the memory that groups take, and of what a request adds to it. The constants include the nodes of
 //! the maps, which are mostly empty in a small group.
 
+use ottla_protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
+use ottla_protocol::messages::join_group_request::JoinGroupRequestProtocol;
+use ottla_protocol::messages::offset_commit_request::OffsetCommitRequest;
+use ottla_protocol::wire::Text;
+
 use crate::group::classic::ClassicGroup;
 use crate::group::kind::GroupKind;
 use crate::group::member::Member;
 use crate::group::offsets::Offsets;
 use crate::group::{Group, GroupContext, Groups};
 use crate::memory::Growth;
-use crate::protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
-use crate::protocol::messages::join_group_request::JoinGroupRequestProtocol;
-use crate::protocol::messages::offset_commit_request::OffsetCommitRequest;
-use crate::protocol::wire::Text;
 use crate::runtime::WriteError;
 
 const GROUP_BYTES: usize = 1500;

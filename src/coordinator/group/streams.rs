@@ -7,6 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::messages::offset_commit_request::OffsetCommitRequestTopic;
+use ottla_protocol::messages::streams_group_member_metadata_value::StreamsGroupMemberMetadataValue;
+use ottla_protocol::messages::streams_group_metadata_value::{
+    LastAssignmentConfig, StreamsGroupMetadataValue,
+};
+use ottla_protocol::wire::{EncodeError, Text};
+
 use self::assignor::Candidate;
 use self::description::Description;
 use self::internal_topics::Creation;
@@ -21,13 +29,6 @@ use crate::group::assigned::target::{Assignment, NewTarget};
 use crate::group::assigned::{AssignedGroup, Member, Protocol};
 use crate::group::kind::GroupKind;
 use crate::group::{GroupConfig, GroupContext, GroupTimer, size};
-use crate::metadata::image::MetadataImage;
-use crate::protocol::messages::offset_commit_request::OffsetCommitRequestTopic;
-use crate::protocol::messages::streams_group_member_metadata_value::StreamsGroupMemberMetadataValue;
-use crate::protocol::messages::streams_group_metadata_value::{
-    LastAssignmentConfig, StreamsGroupMetadataValue,
-};
-use crate::protocol::wire::{EncodeError, Text};
 use crate::runtime::{Alarm, Record};
 
 mod assignor;

@@ -4,18 +4,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use super::*;
-use crate::log::txn_marker::TxnMarker;
-use crate::protocol::messages::join_group_request::JoinGroupRequestProtocol;
-use crate::protocol::messages::offset_commit_request::{
+use ottla_base::types::{Instant, ProducerIdAndEpoch, TopicId, Uuid};
+use ottla_protocol::messages::join_group_request::JoinGroupRequestProtocol;
+use ottla_protocol::messages::offset_commit_request::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use crate::protocol::messages::sync_group_request::SyncGroupRequestAssignment;
-use crate::runtime::{InTransaction, Journal, Moment, Shard, WriteError};
-use crate::types::{Instant, ProducerIdAndEpoch, TopicId, Uuid};
+use ottla_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
+use ottla_storage::log::txn_marker::TxnMarker;
 
+use super::*;
 use crate::group::consumer::tests::{CONSUMERS, MEMBERSHIP, STREAMS};
+use crate::runtime::{InTransaction, Journal, Moment, Shard, WriteError};
 
 mod offsets;
 mod rebalances;

@@ -5,11 +5,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use ottla_base::types::Offset;
+use ottla_base::types::cold::ColdCollect;
+use ottla_protocol::wire::Text;
+
 use crate::group::offsets::CommittedOffset;
 use crate::group::{Group, GroupContext, Groups};
-use crate::protocol::wire::Text;
-use crate::types::Offset;
-use crate::types::cold::ColdCollect;
 
 /// In the order of the log.
 #[derive(Clone, Debug, Default)]

@@ -3,6 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use ottla_metadata::authorizer::Access;
+use ottla_schema::schema::content::SchemaKey;
+use ottla_schema::schema::model::quoted;
+use ottla_schema::schema::rest::{Error, code};
+use ottla_security::acl::Operation;
+use ottla_security::audit;
 use serde_json::{Value, json};
 
 use super::examination::fingerprint;
@@ -11,12 +17,6 @@ use super::record::{Entry, Key, Place, Scope};
 use super::request::{Change, Number, Shown};
 use super::settings::{Config, Mode};
 use super::{Answer, Registry, RegistryContext, access};
-use crate::metadata::authorizer::Access;
-use crate::schema::content::SchemaKey;
-use crate::schema::model::quoted;
-use crate::schema::rest::{Error, code};
-use crate::security::acl::Operation;
-use crate::security::audit;
 
 /// The versions whose permanent deletion goes into one batch.
 const DELETED_AT_ONCE: usize = 100;

@@ -3,6 +3,13 @@
 use std::cell::OnceCell;
 use std::sync::Arc;
 
+use ottla_metadata::authorizer::Access;
+use ottla_schema::schema::content::{Content, Resolved};
+use ottla_schema::schema::contract::{Contract, Metadata};
+use ottla_schema::schema::model::{Form, Roles, Strictness, quoted};
+use ottla_schema::schema::rest::{Error, code};
+use ottla_schema::schema::{Format, Schema};
+use ottla_security::acl::Operation;
 use ring::digest::{Context, SHA256};
 use serde_json::json;
 
@@ -12,13 +19,6 @@ use super::record::Place;
 use super::request::{Number, Numbers, Purpose, Shown, Submission};
 use super::settings::{Config, Level, Mode};
 use super::store::{Sources, Store, Version, imports_of};
-use crate::metadata::authorizer::Access;
-use crate::schema::content::{Content, Resolved};
-use crate::schema::contract::{Contract, Metadata};
-use crate::schema::model::{Form, Roles, Strictness, quoted};
-use crate::schema::rest::{Error, code};
-use crate::schema::{Format, Schema};
-use crate::security::acl::Operation;
 
 /// Of the versions that one request compares, with their references.
 const COMPARED_BYTES_MAX: usize = 64 << 20;

@@ -5,9 +5,10 @@
 
 use std::collections::BTreeSet;
 
+use ottla_schema::schema::model::quoted;
+
 use super::record::Place;
 use super::store::{Sources, Store, Version};
-use crate::schema::model::quoted;
 
 /// Of the lines. One more says how many are left out.
 const PROBLEMS_MAX: usize = 100;

@@ -4,6 +4,13 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use ottla_metadata::authorizer::Access;
+use ottla_schema::schema::Format;
+use ottla_schema::schema::content::{Content, Guid, Resolved, SchemaKey};
+use ottla_schema::schema::contract::Metadata;
+use ottla_schema::schema::model::{Form, quoted};
+use ottla_schema::schema::rest::{Error, Reply, code, members};
+use ottla_security::acl::Operation;
 use serde_json::{Value, json};
 
 use super::problems::Problems;
@@ -11,13 +18,6 @@ use super::record::{Place, Scope};
 use super::request::{Listing, Number, Read, Shown, View};
 use super::store::{Sources, Store, Version, imports_of};
 use super::{Registry, access};
-use crate::metadata::authorizer::Access;
-use crate::schema::Format;
-use crate::schema::content::{Content, Guid, Resolved, SchemaKey};
-use crate::schema::contract::Metadata;
-use crate::schema::model::{Form, quoted};
-use crate::schema::rest::{Error, Reply, code, members};
-use crate::security::acl::Operation;
 
 /// Of the schemas in one response.
 const LISTED_BYTES_MAX: usize = 32 << 20;

@@ -5,13 +5,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ottla_base::types::Offset;
+use ottla_schema::schema::content::{Content, Guid};
+use ottla_schema::schema::rest::{Body, members};
 use serde_json::{Value, json};
 
 use super::settings::{Config, Mode};
 use crate::runtime::Record;
-use crate::schema::content::{Content, Guid};
-use crate::schema::rest::{Body, members};
-use crate::types::Offset;
 
 /// A subject, or the whole registry.
 pub(super) type Scope = Option<Arc<str>>;

@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
+use ottla_schema::schema::content::{Content, SchemaKey};
+use ottla_schema::schema::model::{TEXT_BYTES_MAX, quoted};
+use ottla_schema::schema::rest::{Error, code};
+use ottla_security::audit::Change;
+
 use super::examination::{Accepted, Basis};
 use super::read::Output;
 use super::record::{Entry, Place, StoredSchema};
 use super::settings::Mode;
 use super::store::Sources;
 use super::{Answer, Registry, RegistryContext};
-use crate::schema::content::{Content, SchemaKey};
-use crate::schema::model::{TEXT_BYTES_MAX, quoted};
-use crate::schema::rest::{Error, code};
-use crate::security::audit::Change;
 
 /// Of one subject, with the soft-deleted ones. Each registration looks at all of them.
 const VERSIONS_MAX: usize = 10_000;

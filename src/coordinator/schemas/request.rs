@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use ottla_schema::schema::content::{Content, Guid, SchemaKey};
+use ottla_schema::schema::model::{Form, IMPORTS_MAX, quoted};
+use ottla_schema::schema::rest::{Body, Call, Error, Method, code};
 use percent_encoding::percent_decode_str;
 
 use super::record::Scope;
 use super::settings::{Config, Mode};
-use crate::schema::content::{Content, Guid, SchemaKey};
-use crate::schema::model::{Form, IMPORTS_MAX, quoted};
-use crate::schema::rest::{Body, Call, Error, Method, code};
 
 const VERSION: &str =
     concat!(r#"{"version":""#, env!("CARGO_PKG_VERSION"), r#"","commitId":"unknown"}"#);

@@ -1,11 +1,10 @@
 //! The level of compatibility and the mode, of a subject or of the whole registry.
 
+use ottla_schema::schema::model::{Policy, quoted};
+use ottla_schema::schema::rest::{Body, Error, code};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-
-use crate::schema::model::{Policy, quoted};
-use crate::schema::rest::{Body, Error, code};
 
 /// Confluent's settings that would change what is accepted or served.
 const UNSUPPORTED: [&str; 7] = [

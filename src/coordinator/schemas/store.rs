@@ -8,15 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use ottla_base::types::Offset;
+use ottla_schema::schema::content::{Content, Guid, Reference, Resolved, SchemaKey};
+use ottla_schema::schema::model::{IMPORT_BYTES_MAX, IMPORTS_MAX, quoted};
 
 use super::Counts;
 use super::examination::Identity;
 use super::record::{Entry, Key, Mark, Place, Scope, StoredSchema};
 use super::settings::{Config, Mode};
 use crate::runtime::Record;
-use crate::schema::content::{Content, Guid, Reference, Resolved, SchemaKey};
-use crate::schema::model::{IMPORT_BYTES_MAX, IMPORTS_MAX, quoted};
-use crate::types::Offset;
 
 /// What a version, a setting or a retired id takes beside its text.
 pub(super) const VERSION_BYTES: usize = 600;

@@ -1,14 +1,14 @@
 use std::collections::BTreeMap;
 
+use ottla_base::types::Instant;
+use ottla_schema::schema::rest::Method::{self, Delete, Get, Post, Put};
+use ottla_storage::log::txn_marker::TxnMarker;
 use proptest::prelude::{prop_assert_eq, proptest};
 use serde_json::{Value, json};
 
 use super::examination::Verdict;
 use super::*;
-use crate::log::txn_marker::TxnMarker;
 use crate::runtime::{InTransaction, Journal, Moment, Shard};
-use crate::schema::rest::Method::{self, Delete, Get, Post, Put};
-use crate::types::Instant;
 
 const MOMENT: Moment = Moment { now: Instant(std::time::Duration::ZERO), wall_ms: 0 };
 

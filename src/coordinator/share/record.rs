@@ -4,19 +4,19 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use ottla_base::types::cold::ColdSort;
+use ottla_protocol::messages as m;
+use ottla_protocol::messages::share_snapshot_key::ShareSnapshotKey;
+use ottla_protocol::messages::share_snapshot_value::ShareSnapshotValue;
+use ottla_protocol::messages::share_update_value::ShareUpdateValue;
+use ottla_protocol::wire::reader::Reader;
+use ottla_protocol::wire::writer::Writer;
+use ottla_protocol::wire::{EncodeError, Message};
 
 use crate::delivery::stored::{Outcome, StoredState};
-use crate::protocol::messages as m;
-use crate::protocol::messages::share_snapshot_key::ShareSnapshotKey;
-use crate::protocol::messages::share_snapshot_value::ShareSnapshotValue;
-use crate::protocol::messages::share_update_value::ShareUpdateValue;
-use crate::protocol::wire::reader::Reader;
-use crate::protocol::wire::writer::Writer;
-use crate::protocol::wire::{EncodeError, Message};
 use crate::runtime::{Record, ReplayError};
 use crate::share::ShareKey;
 use crate::share::state::{Epochs, ShareState};
-use crate::types::cold::ColdSort;
 
 const SNAPSHOT: i16 = 0;
 const UPDATE: i16 = 1;

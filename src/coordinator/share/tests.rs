@@ -1,8 +1,9 @@
+use ottla_base::types::Instant;
+use ottla_storage::log::txn_marker::TxnMarker;
+
 use super::*;
 use crate::delivery::stored::{ACKNOWLEDGED, Outcome};
-use crate::log::txn_marker::TxnMarker;
 use crate::runtime::{InTransaction, Journal, Moment, Shard};
-use crate::types::Instant;
 
 const CONFIG: ShareStateConfig = ShareStateConfig { updates_per_snapshot: 3, prune_interval_ms: 1 };
 const EPOCHS: Epochs = Epochs { state: 2, leader: 5 };

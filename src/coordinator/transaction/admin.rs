@@ -1,14 +1,15 @@
 //! Requests of operators: list and describe transactions.
 
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::describe_transactions_response::{
+use ottla_base::types::ProducerId;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_transactions_response::{
     TopicData, TransactionState as Described,
 };
-use crate::protocol::messages::list_transactions_response::TransactionState as Listed;
-use crate::protocol::wire::Text;
+use ottla_protocol::messages::list_transactions_response::TransactionState as Listed;
+use ottla_protocol::wire::Text;
+
 use crate::transaction::Transactions;
 use crate::transaction::state::{Transaction, TransactionState};
-use crate::types::ProducerId;
 
 /// State names that Kafka also accepts. No transaction stays in these states.
 const PASSING_STATES: [&str; 2] = ["Dead", "PrepareEpochFence"];

@@ -4,14 +4,15 @@
 //! all transactions of a producer have the same epoch, so a late retry may end the next transaction
 //! (KAFKA-17754). Since version 2 each end raises the epoch, which prevents this.
 
-use crate::protocol::error::ErrorCode;
-use crate::protocol::wire::Text;
+use ottla_base::types::{ProducerId, ProducerIdAndEpoch};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::wire::Text;
+
 use crate::runtime::WriteError;
 use crate::transaction::state::{
     EPOCH_MAX, EPOCHS_RAISED_SINCE, EndedBy, NO_EPOCH, Transaction, TransactionState,
 };
 use crate::transaction::{Refusal, TopicPartitions, TransactionContext, Transactions};
-use crate::types::{ProducerId, ProducerIdAndEpoch};
 
 /// For so long after the end of a transaction, the commit of an empty one may be ahead of its
 /// records. With Kafka, the writing of the markers mostly hides that race.

@@ -3,11 +3,12 @@
 //! A higher epoch fences every earlier producer with the same transactional id. Its open transaction is
 //! aborted first.
 
-use crate::protocol::error::ErrorCode;
-use crate::protocol::wire::Text;
+use ottla_base::types::{ProducerId, ProducerIdAndEpoch};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::wire::Text;
+
 use crate::transaction::state::{EPOCH_MAX, EndedBy, NO_EPOCH, Transaction, TransactionState};
 use crate::transaction::{Refusal, TransactionContext, Transactions};
-use crate::types::{ProducerId, ProducerIdAndEpoch};
 
 #[derive(Clone, Debug)]
 pub struct InitProducer {

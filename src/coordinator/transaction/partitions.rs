@@ -3,12 +3,13 @@
 //! The first partition begins the transaction. If the previous transaction has not ended yet, the request
 //! waits a moment for that, because the client would retry only after a pause.
 
-use crate::protocol::error::ErrorCode;
-use crate::protocol::wire::Text;
+use ottla_base::types::ProducerIdAndEpoch;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::wire::Text;
+
 use crate::runtime::RequestId;
 use crate::transaction::state::{EPOCH_MAX, TransactionState};
 use crate::transaction::{TopicPartitions, TransactionContext, TransactionTimer, Transactions};
-use crate::types::ProducerIdAndEpoch;
 
 /// Requests that wait for the end of one transaction.
 const WAITING_MAX: usize = 16;

@@ -4,17 +4,17 @@
 //! `transaction.version`.
 
 use bytes::Bytes;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{ProducerId, ProducerIdAndEpoch};
+use ottla_protocol::messages::transaction_log_key::TransactionLogKey;
+use ottla_protocol::messages::transaction_log_value::{PartitionsSchema, TransactionLogValue};
+use ottla_protocol::wire::reader::Reader;
+use ottla_protocol::wire::writer::Writer;
+use ottla_protocol::wire::{EncodeError, Message, Text};
 
-use crate::protocol::messages::transaction_log_key::TransactionLogKey;
-use crate::protocol::messages::transaction_log_value::{PartitionsSchema, TransactionLogValue};
-use crate::protocol::wire::reader::Reader;
-use crate::protocol::wire::writer::Writer;
-use crate::protocol::wire::{EncodeError, Message, Text};
 use crate::runtime::{Record, ReplayError};
 use crate::transaction::TopicPartitions;
 use crate::transaction::state::{EPOCHS_RAISED_SINCE, NO_EPOCH, Transaction, TransactionState};
-use crate::types::cold::ColdCollect;
-use crate::types::{ProducerId, ProducerIdAndEpoch};
 
 const KEY_VERSION: i16 = 0;
 const NO_PRODUCER: i64 = -1;

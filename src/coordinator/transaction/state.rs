@@ -3,9 +3,10 @@
 //! A producer of transaction version 2 gets another epoch with each transaction (KIP-890). So a late
 //! request of an earlier transaction is recognized.
 
-use crate::protocol::error::ErrorCode;
+use ottla_base::types::{ProducerId, ProducerIdAndEpoch};
+use ottla_protocol::error::ErrorCode;
+
 use crate::transaction::{Refusal, TopicPartitions};
-use crate::types::{ProducerId, ProducerIdAndEpoch};
 
 /// The last epoch that a producer can get. The one after it is reserved for fencing.
 pub const EPOCH_MAX: i16 = i16::MAX - 1;

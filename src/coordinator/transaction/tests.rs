@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_base::types::{Instant, ProducerId, ProducerIdAndEpoch};
+use ottla_storage::log::txn_marker::TxnMarker;
 
 use super::admin::Filter;
 use super::end::EndTransaction;
 use super::init::InitProducer;
 use super::state::{EPOCH_MAX, TransactionState};
 use super::*;
-use crate::log::txn_marker::TxnMarker;
 use crate::runtime::{InTransaction, Journal, Moment, Shard};
-use crate::types::{Instant, ProducerId, ProducerIdAndEpoch};
 
 mod walk;
 

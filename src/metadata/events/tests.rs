@@ -1,6 +1,7 @@
+use ottla_base::types::{BrokerEpoch, IncarnationId, TopicId};
+
 use super::*;
 use crate::topic::LeaderRecoveryState;
-use crate::types::{BrokerEpoch, IncarnationId, TopicId};
 
 fn nodes(ids: &[i32]) -> Vec<NodeId> {
     ids.iter().copied().map(NodeId).collect()

@@ -1,27 +1,27 @@
+use ottla_base::types::{DirectoryId, NodeId, TopicId, Uuid};
+use ottla_protocol::messages::abort_transaction_record::AbortTransactionRecord;
+use ottla_protocol::messages::access_control_entry_record::AccessControlEntryRecord;
+use ottla_protocol::messages::begin_transaction_record::BeginTransactionRecord;
+use ottla_protocol::messages::clear_elr_record::ClearElrRecord;
+use ottla_protocol::messages::client_quota_record::{ClientQuotaRecord, EntityData};
+use ottla_protocol::messages::config_record::ConfigRecord;
+use ottla_protocol::messages::delegation_token_record::DelegationTokenRecord;
+use ottla_protocol::messages::end_transaction_record::EndTransactionRecord;
+use ottla_protocol::messages::feature_level_record::FeatureLevelRecord;
+use ottla_protocol::messages::partition_change_record::PartitionChangeRecord;
+use ottla_protocol::messages::partition_record::PartitionRecord;
+use ottla_protocol::messages::producer_ids_record::ProducerIdsRecord;
+use ottla_protocol::messages::register_broker_record::RegisterBrokerRecord;
+use ottla_protocol::messages::remove_access_control_entry_record::RemoveAccessControlEntryRecord;
+use ottla_protocol::messages::remove_topic_record::RemoveTopicRecord;
+use ottla_protocol::messages::topic_record::TopicRecord;
+use ottla_protocol::messages::user_scram_credential_record::UserScramCredentialRecord;
+use ottla_protocol::wire::Text;
 use proptest::prelude::*;
 
 use super::*;
 use crate::image_writer;
-use crate::protocol::messages::abort_transaction_record::AbortTransactionRecord;
-use crate::protocol::messages::access_control_entry_record::AccessControlEntryRecord;
-use crate::protocol::messages::begin_transaction_record::BeginTransactionRecord;
-use crate::protocol::messages::clear_elr_record::ClearElrRecord;
-use crate::protocol::messages::client_quota_record::{ClientQuotaRecord, EntityData};
-use crate::protocol::messages::config_record::ConfigRecord;
-use crate::protocol::messages::delegation_token_record::DelegationTokenRecord;
-use crate::protocol::messages::end_transaction_record::EndTransactionRecord;
-use crate::protocol::messages::feature_level_record::FeatureLevelRecord;
-use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
-use crate::protocol::messages::partition_record::PartitionRecord;
-use crate::protocol::messages::producer_ids_record::ProducerIdsRecord;
-use crate::protocol::messages::register_broker_record::RegisterBrokerRecord;
-use crate::protocol::messages::remove_access_control_entry_record::RemoveAccessControlEntryRecord;
-use crate::protocol::messages::remove_topic_record::RemoveTopicRecord;
-use crate::protocol::messages::topic_record::TopicRecord;
-use crate::protocol::messages::user_scram_credential_record::UserScramCredentialRecord;
-use crate::protocol::wire::Text;
 use crate::record::{MetadataVersion, encode};
-use crate::types::{DirectoryId, NodeId, TopicId, Uuid};
 
 fn id(n: u8) -> TopicId {
     TopicId([n; 16])
@@ -280,7 +280,7 @@ fn cordoned_directories_are_known_from_version_4_on() {
 
 #[test]
 fn a_delegation_token_that_was_removed_is_in_no_later_snapshot() {
-    use crate::protocol::messages::remove_delegation_token_record::RemoveDelegationTokenRecord;
+    use ottla_protocol::messages::remove_delegation_token_record::RemoveDelegationTokenRecord;
     let (mut image, token_id) = (MetadataImage::default(), Text::new("token"));
     let token = DelegationTokenRecord { token_id: token_id.clone(), ..Default::default() };
     image.apply(&token.into(), 0).unwrap();

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::types::Instant;
+use ottla_base::types::Instant;
 
 const KIB: u64 = 1 << 10;
 

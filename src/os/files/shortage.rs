@@ -103,11 +103,11 @@ mod tests {
     use std::os::unix::fs::symlink;
     use std::path::Path;
 
+    use ottla_base::env::disk::{Disk, Open};
     use tokio::runtime;
 
     use super::*;
     use crate::disk::TokioDisk;
-    use crate::env::disk::{Disk, Open};
     use crate::sys::portable::Portable;
 
     /// The file is in a log directory without syncfs.

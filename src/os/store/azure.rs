@@ -9,10 +9,10 @@ use crc_fast::{CrcAlgorithm, Digest};
 use object_store::azure::{
     AzureAccessKey, AzureConfigKey, AzureCredential, MicrosoftAzure, MicrosoftAzureBuilder,
 };
+use ottla_base::env::store::{StoreCredentials, StoreError, StoreOptions};
 
 use super::cloud::{CloudClient, Provider, failed, no_retries, required_variable, variable};
 use super::connections::{AzureKey, ChecksumHeader, Connections};
-use crate::env::store::{StoreCredentials, StoreError, StoreOptions};
 
 /// The variables that platforms set for a workload identity or a managed one.
 const ROLE_VARIABLES: [&str; 5] = [

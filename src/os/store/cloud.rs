@@ -13,11 +13,11 @@ use object_store::{
     Error, GetOptions, ObjectStore, ObjectStoreExt, PutMode, PutOptions, RetryConfig, RetryError,
     UpdateVersion,
 };
-
-use super::connections::ChecksumHeader;
-use crate::env::store::{
+use ottla_base::env::store::{
     ListedPage, OBJECT_BYTES_MAX, ObjectVersion, PutCondition, Store, StoreCall, StoreError,
 };
+
+use super::connections::ChecksumHeader;
 
 const PAGE_NAMES_MAX: usize = 1000;
 /// The codes by which the stores say that an object is missing: that of S3 and Google, and Azure's.

@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_base::env::store::{
+    ListedPage, OBJECT_BYTES_MAX, ObjectVersion, PutCondition, Store, StoreCall, StoreError,
+};
 use siphasher::sip128::SipHasher;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-use crate::env::store::{
-    ListedPage, OBJECT_BYTES_MAX, ObjectVersion, PutCondition, Store, StoreCall, StoreError,
-};
 use crate::{offload, private};
 
 /// A mount that hangs takes no more threads.
@@ -213,8 +213,9 @@ fn failed(error: io::Error) -> StoreError {
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::env::store::conformance;
+
     use super::*;
-    use crate::env::store::conformance;
 
     #[tokio::test]
     async fn a_directory_keeps_the_promises_of_a_store() {

@@ -5,10 +5,10 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use object_store::UpdateVersion;
 use object_store::gcp::{GoogleCloudStorage, GoogleCloudStorageBuilder};
+use ottla_base::env::store::{StoreCredentials, StoreError, StoreOptions};
 
 use super::cloud::{CloudClient, Provider, failed, no_retries, required_variable};
 use super::connections::{ChecksumHeader, Connections};
-use crate::env::store::{StoreCredentials, StoreError, StoreOptions};
 
 pub(super) fn open(
     bucket: &str,

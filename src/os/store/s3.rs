@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
+use ottla_base::env::store::{StoreCredentials, StoreError, StoreOptions};
 
 use super::cloud::{CloudClient, Provider, failed, no_retries, required_variable, variable};
 use super::connections::{ChecksumHeader, Connections};
-use crate::env::store::{StoreCredentials, StoreError, StoreOptions};
 
 /// The variables that platforms set for a role.
 const ROLE_VARIABLES: [&str; 6] = [

@@ -16,13 +16,13 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
+use ottla_base::env::disk::Entry;
 use rustix::fs::{Advice, FallocateFlags, FileType, FlockOperation, Mode, OFlags, RawDir};
 use rustix::io::{Errno, retry_on_intr};
 use rustix::process::{Pid, Signal};
 
 use super::portable::Portable;
 use super::{MemoryLimit, ProcessEntry, ProcessUsage, Source, System, is_missing, is_unsupported};
-use crate::env::disk::Entry;
 
 mod cgroup;
 mod file_systems;

@@ -12,12 +12,12 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Command;
 
+use ottla_base::env::disk::Entry;
 use rustix::fs::{FlockOperation, Mode, OFlags};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal};
 
 use super::{MemoryLimit, ProcessEntry, ProcessUsage, Source, System};
-use crate::env::disk::Entry;
 
 /// What a full socket does not take is read again, so this is about the size of its buffer.
 const SEND_BYTES_MAX: usize = 64 << 10;

@@ -10,12 +10,12 @@
 use std::ops::Deref;
 
 use bytes::{Bytes, BytesMut};
+use ottla_base::types::{LeaderEpoch, Offset, ProducerId};
 
 use super::compression::{Codec, UnknownCodec};
 use super::crc;
 use super::iter::RecordIter;
 use super::record::Record;
-use crate::types::{LeaderEpoch, Offset, ProducerId};
 
 pub const HEADER_BYTES: usize = 61;
 /// Base offset and length come before the bytes that the length counts.

@@ -1,12 +1,12 @@
 //! Makes batches: for the metadata log, the coordinators, rebuilt batches, clients and tests.
 
 use bytes::Bytes;
+use ottla_base::types::{LeaderEpoch, Offset, ProducerId};
 
 use super::batch::{Attributes, Batch, BatchHeader, HEADER_BYTES, MAGIC, NONE, TimestampType};
 use super::compression::{Codec, Compression, Compressor};
 use super::control::ControlType;
 use super::record::{Header, Record};
-use crate::types::{LeaderEpoch, Offset, ProducerId};
 
 /// Everything about a batch but its records.
 #[derive(Clone, Debug)]

@@ -5,12 +5,12 @@
 //! unusual and invalid records to the slower path.
 
 use bytes::Bytes;
+use ottla_base::types::Offset;
 
 use super::batch::Batch;
 use super::compression::{Codec, CompressionError, Decompressor, decompress};
 use super::record::{Record, RecordError};
 use super::varint::{read_varint, read_varlong};
-use crate::types::Offset;
 
 /// The records of one batch, in order. Ends after the first error.
 pub struct RecordIter {

@@ -4,6 +4,7 @@
 use std::fmt::Write;
 
 use bytes::{Bytes, BytesMut};
+use ottla_base::types::{LeaderEpoch, Offset, ProducerId};
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::{Strategy, any, proptest};
@@ -13,7 +14,6 @@ use super::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
 use super::compression::{Codec, Compression, decompress};
 use super::control::ControlType;
 use super::record::{Header, Record, RecordError};
-use crate::types::{LeaderEpoch, Offset, ProducerId};
 
 /// One batch of each kind that a Kafka 4.4.0 left in its logs: all codecs from two producers, both
 /// timestamp types, transactions, markers, raft's control records, compacted batches with delete

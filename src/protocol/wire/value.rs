@@ -1,11 +1,11 @@
 //! How the basic types look on the wire.
 
 use bytes::Bytes;
+use ottla_base::types::{DirectoryId, IncarnationId, TopicId, Uuid};
 
 use super::reader::Reader;
 use super::writer::Writer;
 use super::{DecodeError, EncodeError, Nullable, Records, Text, Value};
-use crate::types::{DirectoryId, IncarnationId, TopicId, Uuid};
 
 macro_rules! numbers {
     ($($number:ty),*) => { $(

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use ottla_protocol::layouts::layouts_of;
+use ottla_protocol::records::record::Record;
 
 use super::branches::{Branches, RecordBranches};
 use super::content::{Resolved, SchemaKey};
 use super::frame::{Frame, Part};
 use super::model::{Invalid, Selection};
 use super::{Format, internal};
-use crate::protocol::layouts::layouts_of;
-use crate::protocol::records::record::Record;
 
 /// Beyond these a decoder forgets all schemas, and asks for them again.
 const SCHEMAS_MAX: usize = 10_000;

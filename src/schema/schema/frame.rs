@@ -1,9 +1,10 @@
 //! How a key or a value names its schema: in five bytes before the payload, or in a header.
 
+use ottla_protocol::records::record::Record;
+
 use super::content::{Guid, SchemaKey};
 use super::model::{DEPTH_MAX, Encoded};
 use super::{Format, Schema};
-use crate::protocol::records::record::Record;
 
 const BY_ID: u8 = 0;
 const BY_GUID: u8 = 1;
@@ -152,8 +153,9 @@ pub fn write(id: i32, format: Format, encoded: &Encoded) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use ottla_protocol::records::record::Header;
+
     use super::*;
-    use crate::protocol::records::record::Header;
     use crate::schema::model::Strictness;
 
     fn protobuf() -> Schema {

@@ -3,14 +3,14 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use ottla_base::types::Uuid;
+use ottla_protocol::layouts::{Field, Kind, Layout};
+use ottla_protocol::records::record::Record;
+use ottla_protocol::wire::reader::Reader;
+use ottla_protocol::wire::{DecodeError, Text};
 
 use super::frame::Part;
 use super::json::Json;
-use crate::protocol::layouts::{Field, Kind, Layout};
-use crate::protocol::records::record::Record;
-use crate::protocol::wire::reader::Reader;
-use crate::protocol::wire::{DecodeError, Text};
-use crate::types::Uuid;
 
 /// Of one record. Each takes about a hundred bytes here.
 const VALUES_MAX: usize = 200_000;

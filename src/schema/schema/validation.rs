@@ -8,14 +8,15 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ottla_config::config::schemas::{NameStrategy, SchemaRules, ValidationMode};
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::compression::demand;
+use ottla_protocol::records::record::Record;
+
 use super::budget::Budget;
 use super::content::{Resolved, SchemaKey};
 use super::frame::{Frame, Part};
 use super::model::{DECODED_BYTES_MAX, Validity, quoted};
-use crate::config::schemas::{NameStrategy, SchemaRules, ValidationMode};
-use crate::protocol::records::batch::Batch;
-use crate::protocol::records::compression::demand;
-use crate::protocol::records::record::Record;
 
 /// One walk asks for no more schemas, and reports no more records.
 const MISSING_MAX: usize = 16;

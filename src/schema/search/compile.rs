@@ -10,6 +10,7 @@ use cel::common::ast::{CallExpr, EntryExpr, Expr, LiteralValue, operators};
 use cel::common::types::{CelBool, DYN_TYPE, STRING_TYPE};
 use cel::common::value::CowVal;
 use cel::{Context, ExecutionError, IdedExpr};
+use ottla_base::types::date::{duration_ms, timestamp_ms};
 use regex_syntax::hir::{Hir, HirKind};
 
 use super::compare::{EQUALITIES, Met, ORDERINGS, Untyped, mismatch};
@@ -18,7 +19,6 @@ use super::functions::{self, ARITHMETIC, CHARGE, TEXT_TESTS, TIMES, text_of};
 use super::syntax::{self, DEPTH_MAX, class_of, is_untyped, literal, name_of, path};
 use super::text::{Words, in_any_spelling, is_meant_as_expression};
 use super::{InvalidExpression, Query, Work};
-use crate::types::date::{duration_ms, timestamp_ms};
 
 const PATTERNS_MAX: usize = 8;
 const PATTERN_MEMORY_MAX: usize = 1 << 20;
@@ -339,7 +339,7 @@ impl Compiler {
             return invalid(format!("an expression may have {PATTERNS_MAX} patterns at most"));
         }
         let regex =
-            crate::security::pattern::compile(pattern, PATTERN_MEMORY_MAX).map_err(|reason| {
+            ottla_security::pattern::compile(pattern, PATTERN_MEMORY_MAX).map_err(|reason| {
                 InvalidExpression(format!("the pattern {pattern:?} is invalid: {reason}"))
             })?;
         let weight = regex_syntax::parse(pattern).map_or(1, |hir| 1 + states(&hir) / 4);

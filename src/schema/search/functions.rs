@@ -4,11 +4,11 @@ use cel::ExecutionError;
 use cel::common::ast::operators::{ADD, DIVIDE, MODULO, MULTIPLY, SUBSTRACT};
 use cel::common::types::{CelBool, CelDouble, CelInt, CelString, CelUInt, DYN_TYPE, STRING_TYPE};
 use cel::common::value::{CowVal, Val};
+use ottla_base::types::date::{duration_ms, timestamp_ms};
 
 use super::Work;
 use super::fields::size_of;
 use super::text::in_any_spelling;
-use crate::types::date::{duration_ms, timestamp_ms};
 
 pub(super) const CHARGE: &str = "@charge";
 /// Each of these has a replacement, whose name has `@` before it.

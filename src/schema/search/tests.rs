@@ -1,8 +1,8 @@
 use bytes::Bytes;
+use ottla_protocol::records::record::Header;
 use proptest::prelude::{Strategy, any, prop_oneof, proptest};
 
 use super::*;
-use crate::protocol::records::record::Header;
 
 const NOW_MS: i64 = 1_769_846_400_000;
 const ORDER: &str = r#"{"id": 7, "total": 19.5, "user": {"name": "Ad\u00e9le", "tags": ["a", "b"]},

@@ -1,7 +1,8 @@
 //! The search for plain words, and texts as people read them: JSON may spell `ü` as `\u00fc`.
 
+use ottla_protocol::records::record::Record;
+
 use super::fields::lossy;
-use crate::protocol::records::record::Record;
 
 const OPERATORS: [&str; 7] = ["=", "<", ">", "(", "&&", "||", " in ["];
 const VARIABLES: [&str; 8] =

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use ottla_protocol::records::record::Record;
 
-use crate::protocol::records::record::Record;
 use crate::schema::branches::{Branches, RecordBranches};
 
 /// The names that a query looks up in whole objects: by `in`, by an index, or in a loop.

@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use ottla_base::env::kerberos::Identity;
+use ottla_base::types::cold::ColdCollect;
+use ottla_config::config::layers::Layers;
+
 use super::jaas::{JaasFile, Kind, Module};
 use super::lookup::Lookup;
 use super::scram::Hash;
 use super::settings::{https_options, identity};
 use super::{Mechanism, SettingError};
-use crate::config::layers::Layers;
-use crate::env::kerberos::Identity;
 use crate::secret::Secret;
-use crate::types::cold::ColdCollect;
 
 const TOKEN_URL: &str = "sasl.oauthbearer.token.endpoint.url";
 const LOGIN_HANDLERS: [&str; 2] = [

@@ -3,14 +3,14 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use ottla_config::config::layers::Layers;
+use ottla_protocol::messages::delegation_token_record::DelegationTokenRecord;
 use ring::hmac;
 
 use super::SettingError;
 use super::lookup::Lookup;
 use super::scram::Hash;
-use crate::config::layers::Layers;
 use crate::principal::Principal;
-use crate::protocol::messages::delegation_token_record::DelegationTokenRecord;
 use crate::secret::Secret;
 
 /// The `delegation.token.*` options.

@@ -3,9 +3,10 @@
 
 use std::io;
 
+use ottla_base::env::kerberos::Context;
+
 use super::kerberos_rules::Rules;
 use super::{ChallengeError, LoginError};
-use crate::env::kerberos::Context;
 use crate::principal::Principal;
 
 /// The bit for "no security layer", and a buffer size of zero.

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use ottla_config::config::layers::Layers;
+use ottla_config::config::per_listener;
+use ottla_config::config::sasl::JAAS_FILE;
+
 use super::jaas::{JaasFile, Kind, Module};
 use super::{Mechanism, SettingError};
-use crate::config::layers::Layers;
-use crate::config::per_listener;
-use crate::config::sasl::JAAS_FILE;
 
 const JAAS_LINE: &str = "sasl.jaas.config";
 

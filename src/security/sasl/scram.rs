@@ -8,11 +8,11 @@ use std::ops::RangeInclusive;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use ottla_protocol::messages::user_scram_credential_record::UserScramCredentialRecord;
+use ottla_protocol::wire::Text;
 use ring::{digest, hmac, pbkdf2};
 
 use super::{ChallengeError, LoginError, Mechanism, escape_name, split_header, unescape_name};
-use crate::protocol::messages::user_scram_credential_record::UserScramCredentialRecord;
-use crate::protocol::wire::Text;
 use crate::secret::{Secret, is_same};
 
 /// What Kafka accepts for a credential.

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use ottla_config::config::layers::Layers;
+use ottla_config::config::sasl::FIRST_USERS;
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::user_scram_credential_record::UserScramCredentialRecord;
 
 use super::SettingError;
 use super::scram::{self, Hash, ITERATIONS};
-use crate::config::layers::Layers;
-use crate::config::sasl::FIRST_USERS;
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::messages::user_scram_credential_record::UserScramCredentialRecord;
 use crate::secret::Secret;
 
 const KEYS: [&str; 5] = ["name", "password", "iterations", "salt", "saltedpassword"];

@@ -3,17 +3,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ottla_base::env::kerberos::Identity;
+use ottla_base::types::cold::ColdCollect;
+use ottla_config::config::layers::Layers;
+use ottla_config::config::option::split_list;
+
 use super::jaas::{JaasFile, Kind, Module};
 use super::jwt::Expected;
 use super::kerberos_rules::Rules;
 use super::lookup::Lookup;
 use super::plain::Accounts;
 use super::{Mechanism, SettingError};
-use crate::config::layers::Layers;
-use crate::config::option::split_list;
-use crate::env::kerberos::Identity;
 use crate::secret::Secret;
-use crate::types::cold::ColdCollect;
 
 const MECHANISMS: &str = "sasl.enabled.mechanisms";
 pub const KEY_SET_URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
@@ -186,8 +187,9 @@ pub(super) fn identity(module: &Module) -> Identity {
 
 #[cfg(test)]
 mod tests {
+    use ottla_config::config::layers::{Origin, Setting};
+
     use super::*;
-    use crate::config::layers::{Origin, Setting};
 
     const PLAIN: &str = "org.apache.kafka.common.security.plain.PlainLoginModule required";
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use ottla_base::types::cold::ColdCollect;
 use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
@@ -12,7 +13,6 @@ use zeroize::Zeroizing;
 use super::der::{self, BIT_STRING, INTEGER, OCTET_STRING, SECOND, SEQUENCE, wrap};
 use super::name::{self, Canonical, canonical, rfc2253};
 use super::store::Store;
-use crate::types::cold::ColdCollect;
 
 const CHAIN_LEN_MAX: usize = 10;
 

@@ -3,6 +3,8 @@
 //!
 //! No error has any of the content, since whoever may change a path over the wire could read files that way.
 
+use ottla_base::types::cold::ColdSort;
+use ottla_config::config::encoding;
 use p12_keystore::Pkcs12Archive;
 use p12_keystore::error::Error as Pkcs12Error;
 use rustls::pki_types::CertificateDer;
@@ -10,8 +12,6 @@ use zeroize::Zeroizing;
 
 use super::der::{self, FIRST, INTEGER, OCTET_STRING, OID, SEQUENCE, wrap};
 use super::{jks, pem};
-use crate::config::encoding;
-use crate::types::cold::ColdSort;
 
 const JCEKS_MAGIC: [u8; 4] = [0xce; 4];
 /// 1.2.840.113549.1.7.1 and 1.2.840.113549.1.12.10.1.2.

@@ -2,19 +2,19 @@
 
 use std::collections::BTreeMap;
 
+use ottla_admin::safeguards::{AccessChange, check_keeps_administrator};
+use ottla_admin::users::{self, Password};
+use ottla_admin::{acls, quotas};
+use ottla_base::types::cold::ColdCollect;
+use ottla_metadata::quotas::QuotaEntity;
+use ottla_security::acl::{self, Operation, PatternType, Permission, ResourceType};
+use ottla_security::sasl::scram::{Hash, ITERATIONS};
+use ottla_security::secret::Secret;
 use serde::{Deserialize, Serialize};
 
 use super::cluster::Cluster;
 use super::page::{Done, Named, Page, Paging};
 use super::problem::{Outcome, Problem};
-use crate::admin::safeguards::{AccessChange, check_keeps_administrator};
-use crate::admin::users::{self, Password};
-use crate::admin::{acls, quotas};
-use crate::metadata::quotas::QuotaEntity;
-use crate::security::acl::{self, Operation, PatternType, Permission, ResourceType};
-use crate::security::sasl::scram::{Hash, ITERATIONS};
-use crate::security::secret::Secret;
-use crate::types::cold::ColdCollect;
 
 #[derive(Serialize)]
 pub(super) struct User {

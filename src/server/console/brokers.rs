@@ -2,20 +2,20 @@
 
 use std::collections::BTreeMap;
 
+use ottla_admin::cluster::{Partition, PartitionId, partitions};
+use ottla_admin::disks::LogDirs;
+use ottla_admin::survey::Survey;
+use ottla_admin::{Error, quorum};
+use ottla_base::types::cold::ColdCollect;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_log_dirs_response::DescribeLogDirsResult;
+use ottla_protocol::messages::describe_quorum_response::ReplicaState;
+use ottla_protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
 use serde::Serialize;
 
 use super::cluster::Cluster;
 use super::page::{Page, Paging};
 use super::problem::{Outcome, check};
-use crate::admin::cluster::{Partition, PartitionId, partitions};
-use crate::admin::disks::LogDirs;
-use crate::admin::survey::Survey;
-use crate::admin::{Error, quorum};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::describe_log_dirs_response::DescribeLogDirsResult;
-use crate::protocol::messages::describe_quorum_response::ReplicaState;
-use crate::protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
-use crate::types::cold::ColdCollect;
 
 #[derive(Serialize)]
 pub(super) struct Brokers {

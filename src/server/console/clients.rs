@@ -1,12 +1,12 @@
 //! The clients of the cluster, or of one topic.
 
+use ottla_admin::clients::{self, Filter, Gap, Row, Rows};
+use ottla_protocol::error::ErrorCode;
 use serde::{Deserialize, Serialize};
 
 use super::cluster::Cluster;
 use super::page::{Page, Paging};
 use super::problem::{Outcome, Problem};
-use crate::admin::clients::{self, Filter, Gap, Row, Rows};
-use crate::protocol::error::ErrorCode;
 
 #[derive(Deserialize)]
 pub(super) struct Selection {

@@ -6,27 +6,27 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_admin::{Admin, Error, Limits, Transport, cluster, offsets};
+use ottla_base::types::Instant;
+use ottla_base::types::cold::ColdCollect;
+use ottla_broker::api::console::{Answer, CLIENT_ID, Call, Frame};
+use ottla_broker::api::table::Api;
+use ottla_client::client::CallError;
+use ottla_client::client::any_request::{AnyRequest, AnyResponse};
+use ottla_client::client::envelope::Caller;
+use ottla_client::client::offsets::Isolation;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::metadata_response::{MetadataResponse, MetadataResponseTopic};
+use ottla_protocol::wire::reader::Reader;
+use ottla_protocol::wire::{DecodeError, Request, Text};
+use ottla_security::acl::{CLUSTER_NAME, Operation, ResourceType};
+use ottla_security::budget::{ConsoleMemory, Spender};
+use ottla_security::principal::Principal;
 
 use super::memory::{Account, Allowance};
 use super::problem::{Outcome, Problem, check, only};
 use super::{Backend, Boxed};
-use crate::admin::{Admin, Error, Limits, Transport, cluster, offsets};
-use crate::api::console::{Answer, CLIENT_ID, Call, Frame};
-use crate::api::table::Api;
-use crate::client::CallError;
-use crate::client::any_request::{AnyRequest, AnyResponse};
-use crate::client::envelope::Caller;
-use crate::client::offsets::Isolation;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::metadata_response::{MetadataResponse, MetadataResponseTopic};
-use crate::protocol::wire::reader::Reader;
-use crate::protocol::wire::{DecodeError, Request, Text};
-use crate::security::acl::{CLUSTER_NAME, Operation, ResourceType};
-use crate::security::budget::{ConsoleMemory, Spender};
-use crate::security::principal::Principal;
-use crate::types::Instant;
-use crate::types::cold::ColdCollect;
 
 /// A page does without a broker that takes longer.
 const READ_TIME_MAX: Duration = Duration::from_secs(3);

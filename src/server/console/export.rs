@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::StatusCode;
 use hyper::header::{CONTENT_DISPOSITION, HeaderValue};
+use ottla_security::budget::{Budget, CONSOLE_DOWNLOADS};
 use serde::Deserialize;
 use tokio::sync::mpsc;
 
@@ -18,7 +19,6 @@ use super::cluster::Cluster;
 use super::problem::{Outcome, Problem};
 use super::search::{Search, Selection};
 use crate::http::message::{Body, Response, response};
-use crate::security::budget::{Budget, CONSOLE_DOWNLOADS};
 
 mod format;
 

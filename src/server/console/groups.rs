@@ -3,20 +3,20 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use ottla_admin::Error;
+use ottla_admin::cluster::PartitionId;
+use ottla_admin::groups::lag::{self, Lags};
+use ottla_admin::groups::reset::{self, NewOffset};
+use ottla_admin::groups::{self, Kind, Listed, description};
+use ottla_admin::offsets::Target;
+use ottla_base::types::cold::{ColdCollect, ColdSort};
+use ottla_protocol::error::ErrorCode;
 use serde::{Deserialize, Serialize};
 
 use super::cluster::Cluster;
 use super::page::{Done, Named, Page, Paging};
 use super::problem::{Outcome, Problem};
 use super::records::position;
-use crate::admin::Error;
-use crate::admin::cluster::PartitionId;
-use crate::admin::groups::lag::{self, Lags};
-use crate::admin::groups::reset::{self, NewOffset};
-use crate::admin::groups::{self, Kind, Listed, description};
-use crate::admin::offsets::Target;
-use crate::protocol::error::ErrorCode;
-use crate::types::cold::{ColdCollect, ColdSort};
 
 pub(super) mod details;
 

@@ -7,8 +7,8 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
-use crate::admin::Error;
-use crate::security::budget::ConsoleMemory;
+use ottla_admin::Error;
+use ottla_security::budget::ConsoleMemory;
 
 /// What has been charged.
 #[derive(Default)]

@@ -1,15 +1,15 @@
 //! The options of topics, queues and brokers. Times and sizes take units.
 
+use ottla_admin::options::effect::{TopicChange, questions_about_defaults};
+use ottla_admin::options::{self, Changes, Resource, Source};
+use ottla_base::types::cold::ColdSort;
+use ottla_config::config::alter::ResourceType;
+use ottla_config::config::unit::Unit;
 use serde::{Deserialize, Serialize};
 
 use super::cluster::Cluster;
 use super::page::Done;
 use super::problem::{Outcome, Problem};
-use crate::admin::options::effect::{TopicChange, questions_about_defaults};
-use crate::admin::options::{self, Changes, Resource, Source};
-use crate::config::alter::ResourceType;
-use crate::config::unit::Unit;
-use crate::types::cold::ColdSort;
 
 #[derive(Deserialize)]
 pub(super) struct BrokerId {

@@ -2,21 +2,21 @@
 
 use std::collections::BTreeMap;
 
+use ottla_admin::cluster::Partition;
+use ottla_admin::health::Health;
+use ottla_admin::health::trouble::{Kind, Trouble};
+use ottla_admin::join_all;
+use ottla_admin::words::plural;
+use ottla_base::env::erased::Boxed;
+use ottla_broker::api::console::{Answer, Call};
+use ottla_broker::broker::console::{SAMPLE_INTERVAL, Sample};
+use ottla_metadata::topic::Topic;
+use ottla_protocol::error::ErrorCode;
 use serde::Serialize;
 
 use super::brokers::{self, Disk};
 use super::cluster::Cluster;
 use super::problem::{Outcome, Problem};
-use crate::admin::cluster::Partition;
-use crate::admin::health::Health;
-use crate::admin::health::trouble::{Kind, Trouble};
-use crate::admin::join_all;
-use crate::admin::words::plural;
-use crate::api::console::{Answer, Call};
-use crate::broker::console::{SAMPLE_INTERVAL, Sample};
-use crate::env::erased::Boxed;
-use crate::metadata::topic::Topic;
-use crate::protocol::error::ErrorCode;
 
 #[derive(Default, Serialize)]
 pub(super) struct Overview {

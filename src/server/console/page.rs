@@ -2,11 +2,11 @@
 
 use std::cmp::Ordering;
 
+use ottla_base::types::cold::ColdSort;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::problem::{Outcome, Problem};
-use crate::types::cold::ColdSort;
 
 const SIZE: usize = 50;
 

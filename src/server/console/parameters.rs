@@ -1,10 +1,10 @@
 //! The query of a URL. A parameter that the route does not read is reported: with an error if it looks like a
 //! mistake, so that a mistyped filter selects nothing, and else with a warning, since clients and proxies add their own.
 
+use ottla_config::config::suggest::distance;
 use serde::de::{self, DeserializeOwned, Deserializer, Visitor};
 
 use super::problem::{Outcome, Problem};
-use crate::config::suggest::distance;
 
 /// Flags of the command line. A request that ignored them would do more than was meant.
 const FLAGS: [&str; 2] = ["where", "dry_run"];

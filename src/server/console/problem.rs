@@ -1,15 +1,14 @@
 //! Why a request of the console failed: a status, and one line for its user.
 
 use hyper::StatusCode;
+use ottla_client::client::CallError;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::wire::Text;
+use ottla_security::budget::Limit;
 use serde_json::json;
 
-use crate::admin;
-use crate::client::CallError;
 use crate::http::gate::Closed;
 use crate::http::message::{self, Response};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::wire::Text;
-use crate::security::budget::Limit;
 
 pub(super) type Outcome<T> = Result<T, Problem>;
 
@@ -97,15 +96,17 @@ impl Problem {
     }
 }
 
-impl From<admin::Error> for Problem {
-    fn from(error: admin::Error) -> Problem {
+impl From<ottla_admin::Error> for Problem {
+    fn from(error: ottla_admin::Error) -> Problem {
         match error {
-            admin::Error::Call { node, source } => Problem::of_call(node, source),
-            admin::Error::Refused { code, message } => Problem::of_code(code, message.as_ref()),
-            admin::Error::NotFound(line) => Problem::not_found(line),
-            admin::Error::Conflict(line) => Problem::new(StatusCode::CONFLICT, line),
-            admin::Error::Unavailable(line) => Problem::unavailable(line),
-            admin::Error::NotAllowed(line) => Problem::forbidden(line),
+            ottla_admin::Error::Call { node, source } => Problem::of_call(node, source),
+            ottla_admin::Error::Refused { code, message } => {
+                Problem::of_code(code, message.as_ref())
+            }
+            ottla_admin::Error::NotFound(line) => Problem::not_found(line),
+            ottla_admin::Error::Conflict(line) => Problem::new(StatusCode::CONFLICT, line),
+            ottla_admin::Error::Unavailable(line) => Problem::unavailable(line),
+            ottla_admin::Error::NotAllowed(line) => Problem::forbidden(line),
         }
     }
 }

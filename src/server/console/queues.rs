@@ -2,6 +2,12 @@
 
 use std::time::Duration;
 
+use ottla_admin::groups::{self, Kind};
+use ottla_admin::join_all;
+use ottla_admin::options::Resource;
+use ottla_admin::queues::letters::Letters;
+use ottla_admin::queues::{self, Counts, Gap, PartitionStatus};
+use ottla_config::config::alter::ResourceType;
 use serde::Serialize;
 
 use super::Boxed;
@@ -9,12 +15,6 @@ use super::cluster::Cluster;
 use super::options::{self, OptionChanges, Options};
 use super::page::{Done, Named, Page, Paging};
 use super::problem::{Outcome, Problem};
-use crate::admin::groups::{self, Kind};
-use crate::admin::join_all;
-use crate::admin::options::Resource;
-use crate::admin::queues::letters::Letters;
-use crate::admin::queues::{self, Counts, Gap, PartitionStatus};
-use crate::config::alter::ResourceType;
 
 /// After so long a page does without the numbers that take reading records.
 const READING_TIME_MAX: Duration = Duration::from_secs(3);

@@ -5,26 +5,26 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use ottla_admin::schemas::Encoder;
+use ottla_base::types::Offset;
+use ottla_base::types::cold::ColdCollect;
+use ottla_broker::api::console::scan::decoding::DecodedField;
+use ottla_broker::api::console::scan::transactions::TransactionState;
+use ottla_broker::api::console::scan::{Field, Found};
+use ottla_client::client::fetch::{EARLIEST, LATEST};
+use ottla_client::client::offsets::Position;
+use ottla_client::client::partitioner::partition_of;
+use ottla_protocol::messages::produce_request::{
+    PartitionProduceData, ProduceRequest, TopicProduceData,
+};
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use ottla_protocol::records::record::Header;
+use ottla_protocol::wire::{Records, Text};
+use ottla_schema::schema::frame::Part;
 use serde::{Deserialize, Serialize};
 
 use super::cluster::{CHANGE_MS, Cluster, Leaders, Place};
 use super::problem::{Outcome, Problem, check, only};
-use crate::admin::schemas::Encoder;
-use crate::api::console::scan::decoding::DecodedField;
-use crate::api::console::scan::transactions::TransactionState;
-use crate::api::console::scan::{Field, Found};
-use crate::client::fetch::{EARLIEST, LATEST};
-use crate::client::offsets::Position;
-use crate::client::partitioner::partition_of;
-use crate::protocol::messages::produce_request::{
-    PartitionProduceData, ProduceRequest, TopicProduceData,
-};
-use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
-use crate::protocol::records::record::Header;
-use crate::protocol::wire::{Records, Text};
-use crate::schema::frame::Part;
-use crate::types::Offset;
-use crate::types::cold::ColdCollect;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

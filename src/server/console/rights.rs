@@ -2,11 +2,11 @@
 //!
 //! These answers only hide buttons. The brokers authorize each change by themselves.
 
+use ottla_security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use serde::{Deserialize, Serialize};
 
 use super::cluster::Cluster;
 use super::problem::Outcome;
-use crate::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
 #[derive(Deserialize)]
 pub(super) struct Subject {

@@ -1,18 +1,18 @@
 //! The subjects of the schema registry: their versions, how these differ, and whether a new schema would be accepted.
 
 use hyper::StatusCode;
+use ottla_admin::schemas::review::{self, Line, Review, Version};
+use ottla_admin::schemas::{self, Registry};
+use ottla_base::env::erased::Boxed;
+use ottla_broker::api::console::{Answer, Call};
+use ottla_schema::schema::Format;
+use ottla_schema::schema::content::Content;
+use ottla_schema::schema::rest::{self, Error, Reply, code};
 use serde::{Deserialize, Serialize};
 
 use super::cluster::Cluster;
 use super::page::{Named, Page, Paging};
 use super::problem::{Outcome, Problem};
-use crate::admin::schemas::review::{self, Line, Review, Version};
-use crate::admin::schemas::{self, Registry};
-use crate::api::console::{Answer, Call};
-use crate::env::erased::Boxed;
-use crate::schema::Format;
-use crate::schema::content::Content;
-use crate::schema::rest::{self, Error, Reply, code};
 
 /// The registry waits so long for its leader.
 const CALL_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(11);

@@ -6,17 +6,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ottla_base::types::cold::ColdSort;
+use ottla_broker::api::console::scan::Found;
+use ottla_broker::api::console::scan::transactions::Uncommitted;
+use ottla_schema::search::Query;
+use ottla_security::budget::{Budget, CONSOLE_SEARCHES};
 use serde::{Deserialize, Serialize};
 
 use self::cursor::{Cursor, Then};
 use super::cluster::{Cluster, Leaders, leaders_of};
 use super::problem::{Outcome, Problem};
 use super::records::Record;
-use crate::api::console::scan::Found;
-use crate::api::console::scan::transactions::Uncommitted;
-use crate::search::Query;
-use crate::security::budget::{Budget, CONSOLE_SEARCHES};
-use crate::types::cold::ColdSort;
 
 mod cursor;
 mod newest;

@@ -6,6 +6,9 @@ use std::sync::{Mutex, MutexGuard};
 
 use hyper::StatusCode;
 use hyper::header::{COOKIE, HeaderValue, SET_COOKIE};
+use ottla_security::budget::{Budget, CONSOLE_ATTEMPTS, CONSOLE_LOGINS, Spender};
+use ottla_security::principal::Principal;
+use ottla_security::secret::Secret;
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 
@@ -14,9 +17,6 @@ use super::problem::{Outcome, Problem};
 use super::{Backend, body, ok};
 use crate::http::gate;
 use crate::http::message::{Request, Response};
-use crate::security::budget::{Budget, CONSOLE_ATTEMPTS, CONSOLE_LOGINS, Spender};
-use crate::security::principal::Principal;
-use crate::security::secret::Secret;
 
 const LIFETIME_MS_MAX: i64 = 12 * 3_600_000;
 /// Beyond this, the user with the most sessions loses one.

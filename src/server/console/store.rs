@@ -2,6 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use ottla_admin::join_all;
+use ottla_broker::api::console::{Answer, Call};
+use ottla_broker::tiers::tiering::usage::{BackupStatus, Usage};
+use ottla_client::client::CallError;
+use ottla_protocol::error::ErrorCode;
 use serde::Serialize;
 
 use super::Boxed;
@@ -9,11 +14,6 @@ use super::cluster::Cluster;
 use super::page::{Page, Paging};
 use super::problem::{Outcome, Problem};
 use super::topics::topic_sizes;
-use crate::admin::{self, join_all};
-use crate::api::console::{Answer, Call};
-use crate::client::CallError;
-use crate::protocol::error::ErrorCode;
-use crate::tiers::tiering::usage::{BackupStatus, Usage};
 
 #[derive(Serialize)]
 pub(super) struct TieredTopic {
@@ -61,7 +61,7 @@ pub(super) async fn tiers(cluster: &Cluster, paging: Paging) -> Outcome<Page<Tie
     }
 
     let names = Vec::from_iter(sums.keys().filter(|name| paging.matches(name)).cloned());
-    let partitions = admin::cluster::partitions(&cluster.admin(), Some(&names)).await?;
+    let partitions = ottla_admin::cluster::partitions(&cluster.admin(), Some(&names)).await?;
     for partition in &partitions {
         if partition.leader.is_none_or(|leader| !answered.contains(&leader)) {
             sums.entry(partition.topic.clone()).or_default().unknown_partitions += 1;
@@ -82,6 +82,6 @@ pub(super) async fn backup(cluster: &Cluster) -> Outcome<Backup> {
         return Err(Problem::of_call(None, CallError::IncompleteResponse));
     };
 
-    let described = admin::cluster::describe(&cluster.admin()).await?;
+    let described = ottla_admin::cluster::describe(&cluster.admin()).await?;
     Ok(Backup { age_ms: described.backup_age_ms, is_behind: described.is_backup_behind, status })
 }

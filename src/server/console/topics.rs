@@ -2,6 +2,21 @@
 
 use std::collections::BTreeMap;
 
+use ottla_admin::cluster::{Partition, of_topics};
+use ottla_admin::health::Adding;
+use ottla_admin::options::Resource;
+use ottla_admin::topics::{self, Creation};
+use ottla_admin::{offsets, safeguards};
+use ottla_base::types::cold::ColdSort;
+use ottla_client::client::fetch::{EARLIEST, LATEST};
+use ottla_client::client::offsets::Isolation;
+use ottla_config::config::alter::ResourceType;
+use ottla_protocol::messages::create_partitions_request::{
+    CreatePartitionsRequest, CreatePartitionsTopic,
+};
+use ottla_protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
+use ottla_protocol::messages::metadata_response::MetadataResponseTopic;
+use ottla_protocol::wire::Text;
 use serde::{Deserialize, Serialize};
 
 use super::brokers::sizes;
@@ -9,22 +24,6 @@ use super::cluster::{CHANGE_MS, Cluster};
 use super::options::{self, Options, without_unit};
 use super::page::{Done, Named, Page, Paging};
 use super::problem::{Outcome, check, only};
-use crate::admin::cluster::{Partition, of_topics};
-use crate::admin::health::Adding;
-use crate::admin::offsets;
-use crate::admin::options::Resource;
-use crate::admin::safeguards;
-use crate::admin::topics::{self, Creation};
-use crate::client::fetch::{EARLIEST, LATEST};
-use crate::client::offsets::Isolation;
-use crate::config::alter::ResourceType;
-use crate::protocol::messages::create_partitions_request::{
-    CreatePartitionsRequest, CreatePartitionsTopic,
-};
-use crate::protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
-use crate::protocol::messages::metadata_response::MetadataResponseTopic;
-use crate::protocol::wire::Text;
-use crate::types::cold::ColdSort;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

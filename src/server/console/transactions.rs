@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use ottla_admin::cluster::partitions;
+use ottla_admin::transactions::{self, hanging};
+use ottla_base::types::cold::ColdSort;
 use serde::Serialize;
 
 use super::cluster::Cluster;
 use super::groups::details::TopicPartitions;
 use super::page::{Page, Paging};
 use super::problem::{Outcome, Problem};
-use crate::admin::cluster::partitions;
-use crate::admin::transactions::{self, hanging};
-use crate::types::cold::ColdSort;
 
 /// A transaction that has written more recently may only be ending.
 const IDLE_MIN: Duration = Duration::from_secs(5);

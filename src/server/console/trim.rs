@@ -4,19 +4,19 @@
 use std::collections::BTreeMap;
 
 use hyper::StatusCode;
+use ottla_admin::words::plural;
+use ottla_client::client::fetch::EARLIEST;
+use ottla_client::client::offsets::Position;
+use ottla_protocol::messages::delete_records_request::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
+use ottla_protocol::wire::Text;
 use serde::{Deserialize, Serialize};
 
 use super::cluster::{CHANGE_MS, Cluster, leaders_of};
 use super::page::{Done, Named};
 use super::problem::{Outcome, Problem, check};
 use super::records::{position, resolve};
-use crate::admin::words::plural;
-use crate::client::fetch::EARLIEST;
-use crate::client::offsets::Position;
-use crate::protocol::messages::delete_records_request::{
-    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
-};
-use crate::protocol::wire::Text;
 
 #[derive(Deserialize)]
 pub(super) struct Selection {

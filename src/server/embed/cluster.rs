@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::types::Uuid;
+use ottla_config::config::builder::ExpectedCluster;
+use ottla_storage::directory::meta_properties::{self, MetaProperties};
+
 use super::error::Error;
 use super::node::{Node, kill_all, restart_all, stop_all};
 use super::resources::{DataDir, ReservedPort};
 use super::settings::{Settings, log_dirs};
-use crate::config::builder::ExpectedCluster;
-use crate::directory::meta_properties::{self, MetaProperties};
-use crate::types::Uuid;
 
 const NODES_MAX: usize = 99;
 

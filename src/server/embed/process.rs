@@ -8,13 +8,13 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_config::config::builder::StartupConfig;
 use ottla_os::embedded::EmbeddedRuntime;
 use tokio::sync::oneshot;
 
 use super::error::Error;
 use super::run_supervised_node;
-use crate::config::builder::StartupConfig;
-use crate::env::Env;
 use crate::server::monitor::{Supervisor, WebAddresses};
 use crate::server::node::Ready;
 

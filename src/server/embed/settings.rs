@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ottla_base::warn;
+use ottla_config::config::builder::{ConfigBuilder, StartupConfig};
+use ottla_config::config::layers::Origin;
+use ottla_config::config::schemas;
 
 use super::error::Error;
 use super::resources::ReservedPort;
-use crate::config::builder::{ConfigBuilder, StartupConfig};
-use crate::config::layers::Origin;
-use crate::config::schemas;
 
 /// Far more than any machine has cores.
 const WORKER_THREADS_MAX: usize = 1024;

@@ -4,18 +4,18 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_base::types::Offset;
+use ottla_client::client::consumer::Consumer;
+use ottla_client::client::producer::{Producer, ProducerOptions};
+use ottla_client::client::{Client, ClientOptions};
 use ottla_os::TokioEnv;
+use ottla_protocol::records::build::NewRecord;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use super::run_node;
 use super::settings::Settings;
-use crate::client::consumer::Consumer;
-use crate::client::producer::{Producer, ProducerOptions};
-use crate::client::{Client, ClientOptions};
-use crate::protocol::records::build::NewRecord;
 use crate::server::node::Ready;
-use crate::types::Offset;
 
 /// Starts the node, appends `value`, reads `count` records, and stops the node.
 async fn append_and_read(dir: &Path, value: Bytes, count: usize) -> Vec<Bytes> {

@@ -6,9 +6,8 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
+use ottla_security::budget::{Budget, LARGE_HTTP_BODIES, Spender, Turn};
 use tokio::sync::Notify;
-
-use crate::security::budget::{Budget, LARGE_HTTP_BODIES, Spender, Turn};
 
 /// The unit of all time limits here.
 pub(super) const TICK: Duration = Duration::from_secs(1);

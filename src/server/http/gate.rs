@@ -4,8 +4,9 @@
 
 use std::net::IpAddr;
 
+use ottla_security::principal::Principal;
+
 use super::message::Request;
-use crate::security::principal::Principal;
 
 /// The conditions of the listener that the HTTP listener stands for.
 #[derive(Clone, Debug, Default)]

@@ -6,15 +6,15 @@
 use std::io;
 use std::sync::{Arc, OnceLock};
 
-use crate::api::offloaded::poll_offloaded;
-use crate::broker::tls::{HTTP, NodeTls};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
-use crate::env::erased::net::DynConn;
-use crate::env::net::{Conn, TlsServer};
-use crate::metadata::authorizer::Authorizer;
-use crate::security::budget::{Budget, Spender};
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::erased::net::DynConn;
+use ottla_base::env::net::{Conn, TlsServer};
+use ottla_broker::api::offloaded::poll_offloaded;
+use ottla_broker::broker::tls::{HTTP, NodeTls};
+use ottla_metadata::authorizer::Authorizer;
+use ottla_security::budget::{Budget, Spender};
 
 pub(crate) struct Handshakes {
     server: TlsServer,

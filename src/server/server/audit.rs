@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use crate::broker::Broker;
-use crate::config::listener::{Listeners, SecurityProtocol};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::security::audit::INTERVAL;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_broker::broker::Broker;
+use ottla_config::config::listener::{Listeners, SecurityProtocol};
+use ottla_security::audit::INTERVAL;
 
 /// A node that cannot refuse anybody gets no task.
 pub(super) fn count_repeats(broker: &Arc<Broker>, listeners: &Listeners) {

@@ -2,10 +2,10 @@
 //!
 //! A replica that has joined once is never waited for again: a broker that falls behind later must stay ready.
 
-use crate::admin::words::plural;
-use crate::metadata::image::MetadataImage;
-use crate::metadata::topic::PartitionRegistration;
-use crate::types::{NodeId, Offset, TopicIdPartition};
+use ottla_admin::words::plural;
+use ottla_base::types::{NodeId, Offset, TopicIdPartition};
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::topic::PartitionRegistration;
 
 pub(super) struct CatchUp {
     node: NodeId,
@@ -73,10 +73,11 @@ fn is_behind(node: NodeId, partition: &PartitionRegistration) -> bool {
 mod tests {
     use std::sync::Arc;
 
+    use ottla_base::types::TopicId;
+    use ottla_metadata::map::CowMap;
+    use ottla_metadata::topic::Topic;
+
     use super::*;
-    use crate::metadata::map::CowMap;
-    use crate::metadata::topic::Topic;
-    use crate::types::TopicId;
 
     const OWN: NodeId = NodeId(1);
     const OTHER: NodeId = NodeId(2);

@@ -3,11 +3,12 @@
 use std::io;
 use std::time::Duration;
 
+use ottla_broker::api;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::frame::REQUEST_BYTES_MAX;
+
 use super::connection::READ_STALL_BYTES;
 use super::pending::Unfinished;
-use crate::api;
-use crate::protocol::api::ApiKey;
-use crate::protocol::frame::REQUEST_BYTES_MAX;
 
 /// An error and its API, by which the log counts repetitions.
 pub type LogKey = (&'static str, Option<ApiKey>);

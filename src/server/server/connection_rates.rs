@@ -6,16 +6,16 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::net::DynConn;
+use ottla_base::env::net::Conn;
 use ottla_base::info;
+use ottla_broker::api::ListenerInfo;
+use ottla_config::config::listener::ListenerRole;
+use ottla_config::config::per_listener::connection_creation_rate;
 
 use super::Shared;
-use crate::api::ListenerInfo;
-use crate::config::listener::ListenerRole;
-use crate::config::per_listener::connection_creation_rate;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::net::DynConn;
-use crate::env::net::Conn;
 
 /// Each held connection takes a descriptor. More are closed at once.
 const HELD_MAX: usize = 64;

@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
+use ottla_config::config::broker::BrokerConfig;
 use tokio::sync::Notify;
-
-use crate::config::broker::BrokerConfig;
 
 /// Descriptors that clients cannot take: a quarter of all, up to this many. Half of them are for the quorum alone.
 const RESERVED_DESCRIPTORS_MAX: usize = 256;
@@ -196,9 +195,10 @@ impl Drop for ConnectionSlot {
 
 #[cfg(test)]
 mod tests {
+    use ottla_config::config::value::ConnectionLimits;
+
     use super::Origin::{Broker, Client, ControllerListener, Unidentified};
     use super::*;
-    use crate::config::value::ConnectionLimits;
 
     fn config() -> BrokerConfig {
         let favoured = IpAddr::from([10, 0, 0, 9]);

@@ -6,34 +6,35 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::{Boxed, DynEnv};
+use ottla_base::types::address::format_address;
+use ottla_base::types::{Instant, NodeId};
+use ottla_broker::api::console::{self, Call, Reply};
+use ottla_broker::api::offloaded::poll_offloaded;
+use ottla_broker::broker::Broker;
+use ottla_broker::broker::tls::{self, NodeTls};
+use ottla_client::client::connection::Connection;
+use ottla_client::client::envelope::Caller;
+use ottla_client::client::{CallError, check_error_code};
+use ottla_config::config::builder::StartupConfig;
+use ottla_config::config::listener::SecurityProtocol;
+use ottla_protocol::api::ApiKey;
+use ottla_security::acl::{Operation, ResourceType};
+use ottla_security::budget::Spender;
+use ottla_security::principal::Principal;
+use ottla_security::sasl::Mechanism;
+use ottla_security::sasl::scram::random_text;
+use ottla_security::tls::settings::ClientAuth;
+
 use super::health::{Health, Stage};
 use super::logins::{ListenerLogins, Logins};
-use crate::api::console::{self, Call, Reply};
-use crate::api::offloaded::poll_offloaded;
-use crate::broker::Broker;
-use crate::broker::tls::{self, NodeTls};
-use crate::client::connection::Connection;
-use crate::client::envelope::Caller;
-use crate::client::{CallError, check_error_code};
-use crate::config::builder::StartupConfig;
-use crate::config::listener::SecurityProtocol;
 use crate::console::guard::Guard;
 use crate::console::sessions::{Proof, User};
 use crate::console::{Backend, Facts};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::{Boxed, DynEnv};
 use crate::http::gate::Gate;
 use crate::http::message::Response;
-use crate::protocol::api::ApiKey;
-use crate::security::acl::{Operation, ResourceType};
-use crate::security::budget::Spender;
-use crate::security::principal::Principal;
-use crate::security::sasl::Mechanism;
-use crate::security::sasl::scram::random_text;
-use crate::security::tls::settings::ClientAuth;
-use crate::types::address::format_address;
-use crate::types::{Instant, NodeId};
 
 mod login;
 
@@ -225,7 +226,7 @@ impl Backend for NodeBackend {
     }
 
     fn yield_now(&self) -> Boxed<'_, ()> {
-        Box::pin(crate::env::yield_once())
+        Box::pin(ottla_base::env::yield_once())
     }
 
     fn run(&self, spender: Spender, work: Boxed<'static, Response>) -> Boxed<'_, Response> {

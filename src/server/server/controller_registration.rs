@@ -4,16 +4,16 @@
 
 use std::sync::Arc;
 
+use ottla_base::env::Env;
+use ottla_base::types::IncarnationId;
 use ottla_base::warn;
+use ottla_broker::broker::Broker;
+use ottla_broker::broker::registration::{self, RegisterError};
+use ottla_metadata::handle::{MetadataHandle, Subscription};
+use ottla_metadata::image::Endpoint;
+use ottla_metadata::record::MetadataVersion;
 
 use super::node::RunError;
-use crate::broker::Broker;
-use crate::broker::registration::{self, RegisterError};
-use crate::env::Env;
-use crate::metadata::handle::{MetadataHandle, Subscription};
-use crate::metadata::image::Endpoint;
-use crate::metadata::record::MetadataVersion;
-use crate::types::IncarnationId;
 
 pub(super) struct ControllerRegistration {
     pub incarnation_id: IncarnationId,

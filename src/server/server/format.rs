@@ -3,25 +3,26 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::disk::Disk;
+use ottla_base::env::erased::{Boxed, DynEnv};
+use ottla_base::types::{DirectoryId, NodeId};
+use ottla_client::client::ClientOptions;
+use ottla_client::client::pool::ConnectionPool;
+use ottla_config::config::builder::{ExpectedCluster, StartupConfig};
+use ottla_config::config::quorum::{self, InitialController};
+use ottla_controller::controller::driver;
+use ottla_controller::quorum::driver::mismatch::CONTROLLER_ENDPOINTS;
+use ottla_controller::quorum::voters::{ReplicaKey, Voter, VoterEndpoint, VoterSet};
+use ottla_metadata::image::Endpoint;
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::describe_cluster_request::DescribeClusterRequest;
+use ottla_security::sasl::scram_argument;
+use ottla_storage::directory::error::DirectoryError;
+use ottla_storage::directory::{meta_properties, startup};
+
 use super::node::RunError;
 use super::security::{NodeSecurity, SecurityError};
-use crate::client::ClientOptions;
-use crate::client::pool::ConnectionPool;
-use crate::config::builder::{ExpectedCluster, StartupConfig};
-use crate::config::quorum::{self, InitialController};
-use crate::controller::driver;
-use crate::directory::error::DirectoryError;
-use crate::directory::{meta_properties, startup};
-use crate::env::Env;
-use crate::env::disk::Disk;
-use crate::env::erased::{Boxed, DynEnv};
-use crate::metadata::image::Endpoint;
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::messages::describe_cluster_request::DescribeClusterRequest;
-use crate::quorum::driver::mismatch::CONTROLLER_ENDPOINTS;
-use crate::quorum::voters::{ReplicaKey, Voter, VoterEndpoint, VoterSet};
-use crate::security::sasl::scram_argument;
-use crate::types::{DirectoryId, NodeId};
 
 /// The first voters of the metadata quorum.
 #[derive(Clone, Debug, PartialEq, Eq)]

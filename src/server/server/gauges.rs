@@ -4,12 +4,13 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 
+use ottla_base::env::erased::Boxed;
+use ottla_base::metrics::exposition::{Exposition, Kind, Labels};
+use ottla_broker::broker::metrics::held;
+
 use super::Shared;
 use super::health::Health;
 use super::scrape::Scraper;
-use crate::broker::metrics::held;
-use crate::env::erased::Boxed;
-use crate::metrics::exposition::{Exposition, Kind, Labels};
 
 /// Clones read the same node. None of them keeps it alive.
 #[derive(Clone, Default)]

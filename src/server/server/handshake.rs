@@ -5,19 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::net::DynConn;
+use ottla_base::env::net::{Closer, Conn};
+use ottla_broker::api::offloaded::poll_offloaded;
+use ottla_broker::api::{ClientInfo, ListenerInfo};
+use ottla_security::budget::Spender;
+use ottla_security::principal::Principal;
 
 use super::Shared;
 use super::close_reason::CloseReason;
 use super::login::{Login, Session};
 use super::wire::Wire;
-use crate::api::offloaded::poll_offloaded;
-use crate::api::{ClientInfo, ListenerInfo};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::net::DynConn;
-use crate::env::net::{Closer, Conn};
-use crate::security::budget::Spender;
-use crate::security::principal::Principal;
 
 /// How long a connection above the limits of clients may take to show that it comes from a node.
 const IDENTIFICATION_WAIT_MAX: Duration = Duration::from_secs(1);

@@ -7,6 +7,9 @@ use std::sync::{Mutex, MutexGuard};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hyper::header::{AUTHORIZATION, HeaderValue, WWW_AUTHENTICATE};
+use ottla_security::budget::{Budget, CONSOLE_ATTEMPTS, REGISTRY_LOGINS, Spender};
+use ottla_security::principal::Principal;
+use ottla_security::secret::Secret;
 use ring::digest::{SHA256, digest};
 
 use super::console::NodeBackend;
@@ -14,9 +17,6 @@ use crate::console::Backend;
 use crate::console::sessions::{Proof, User};
 use crate::http::gate::{self, Closed, Gate};
 use crate::http::message::{Request, Response};
-use crate::security::budget::{Budget, CONSOLE_ATTEMPTS, REGISTRY_LOGINS, Spender};
-use crate::security::principal::Principal;
-use crate::security::secret::Secret;
 
 /// Each request has its password, whose check takes milliseconds. A change of the password ends
 /// the kept login at once.

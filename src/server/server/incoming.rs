@@ -2,13 +2,13 @@
 //! before more is read, and how much may be read then.
 
 use bytes::Bytes;
+use ottla_broker::api::table::{Api, Class};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::frame::{REQUEST_BYTES_MAX, RequestFrame, decoded_bytes_max};
+use ottla_protocol::mirror;
 
 use super::close_reason::CloseReason;
 use super::memory::{Purpose, SMALL_BYTES_MAX};
-use crate::api::table::{Api, Class};
-use crate::protocol::api::ApiKey;
-use crate::protocol::frame::{REQUEST_BYTES_MAX, RequestFrame, decoded_bytes_max};
-use crate::protocol::mirror;
 
 /// A length, and the key of an API.
 const PEEKED_BYTES: usize = 4 + 2;
@@ -124,9 +124,10 @@ impl IncomingFrame {
 
 #[cfg(test)]
 mod tests {
+    use ottla_client::client::any_request::AnyRequest;
+    use ottla_protocol::messages::envelope_request::EnvelopeRequest;
+
     use super::*;
-    use crate::client::any_request::AnyRequest;
-    use crate::protocol::messages::envelope_request::EnvelopeRequest;
 
     /// For a Produce request of which only the API key has arrived.
     fn reserved(size: i32, previous_size: usize) -> usize {

@@ -6,19 +6,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::Instant;
 use ottla_base::{info, warn};
+use ottla_broker::peers::turns::Turns;
+use ottla_client::client::web::Resource;
+use ottla_config::config::encoding;
+use ottla_security::sasl::jwt::{Jwt, KeySet, Verified};
+use ottla_security::sasl::settings::{BearerSettings, KEY_SET_URL};
+use ottla_security::sasl::{LoginError, SettingError};
 use tokio::sync::Mutex;
-
-use crate::client::web::Resource;
-use crate::config::encoding;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
-use crate::peers::turns::Turns;
-use crate::security::sasl::jwt::{Jwt, KeySet, Verified};
-use crate::security::sasl::settings::{BearerSettings, KEY_SET_URL};
-use crate::security::sasl::{LoginError, SettingError};
-use crate::types::Instant;
 
 /// Anybody can send a token with an unknown key, so the provider is asked no more often than this.
 const READ_INTERVAL_MIN: Duration = Duration::from_secs(1);

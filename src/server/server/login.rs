@@ -10,29 +10,29 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ottla_base::debug;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::Instant;
+use ottla_broker::api::{self, ClientInfo, RequestError, Response, Stage};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::frame::{self, RequestFrame};
+use ottla_protocol::messages::response_header::ResponseHeader;
+use ottla_protocol::messages::sasl_authenticate_request::SaslAuthenticateRequest;
+use ottla_protocol::messages::sasl_authenticate_response::SaslAuthenticateResponse;
+use ottla_protocol::messages::sasl_handshake_request::SaslHandshakeRequest;
+use ottla_protocol::messages::sasl_handshake_response::SaslHandshakeResponse;
+use ottla_protocol::wire::writer::Writer;
+use ottla_protocol::wire::{Message, Request, Text};
+use ottla_security::audit::Refusal;
+use ottla_security::budget::Turn;
+use ottla_security::principal::Principal;
+use ottla_security::sasl::{LoginError, Mechanism};
 
 use super::Shared;
 use super::close_reason::CloseReason;
 use super::logins::{Exchange, ListenerLogins, LoggedIn, Revocation, Step};
 use super::wire::{SMALL_FRAME_BYTES_MAX, Wire};
-use crate::api::{self, ClientInfo, RequestError, Response, Stage};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::frame::{self, RequestFrame};
-use crate::protocol::messages::response_header::ResponseHeader;
-use crate::protocol::messages::sasl_authenticate_request::SaslAuthenticateRequest;
-use crate::protocol::messages::sasl_authenticate_response::SaslAuthenticateResponse;
-use crate::protocol::messages::sasl_handshake_request::SaslHandshakeRequest;
-use crate::protocol::messages::sasl_handshake_response::SaslHandshakeResponse;
-use crate::protocol::wire::writer::Writer;
-use crate::protocol::wire::{Message, Request, Text};
-use crate::security::audit::Refusal;
-use crate::security::budget::Turn;
-use crate::security::principal::Principal;
-use crate::security::sasl::{LoginError, Mechanism};
-use crate::types::Instant;
 
 /// A renewal within this time of the last one is not served.
 const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(1);

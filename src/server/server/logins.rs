@@ -4,24 +4,24 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
 use ottla_base::warn;
+use ottla_broker::broker::Broker;
+use ottla_broker::peers::turns::Turns;
+use ottla_client::client::security::checksum_of;
+use ottla_metadata::credentials::{CredentialId, Credentials};
+use ottla_security::principal::Principal;
+use ottla_security::sasl::bearer::{self, Offer};
+use ottla_security::sasl::delegation::{self, TokenSettings};
+use ottla_security::sasl::scram::{self, Challenge, ClientFirst, Hash, ITERATIONS, Keys};
+use ottla_security::sasl::settings::ListenerSettings;
+use ottla_security::sasl::{LoginError, Mechanism, NO_KERBEROS, SettingError, kerberos};
+use ottla_security::secret::Secret;
 
 use super::key_set::TokenVerifier;
 use super::shutdown::Shutdown;
-use crate::broker::Broker;
-use crate::client::security::checksum_of;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
-use crate::metadata::credentials::{CredentialId, Credentials};
-use crate::peers::turns::Turns;
-use crate::security::principal::Principal;
-use crate::security::sasl::bearer::{self, Offer};
-use crate::security::sasl::delegation::{self, TokenSettings};
-use crate::security::sasl::scram::{self, Challenge, ClientFirst, Hash, ITERATIONS, Keys};
-use crate::security::sasl::settings::ListenerSettings;
-use crate::security::sasl::{LoginError, Mechanism, NO_KERBEROS, SettingError, kerberos};
-use crate::security::secret::Secret;
 
 #[derive(Default)]
 pub struct Logins {

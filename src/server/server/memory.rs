@@ -7,9 +7,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use ottla_security::budget::{REQUEST_MEMORY, Shares, Spender};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-
-use crate::security::budget::{REQUEST_MEMORY, Shares, Spender};
 
 const UNIT_BYTES: usize = 1 << 10;
 

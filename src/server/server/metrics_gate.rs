@@ -7,16 +7,16 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use hyper::StatusCode;
+use ottla_base::metrics::exposition::CONTENT_TYPE;
+use ottla_config::config::authorizer::metrics_readers;
+use ottla_security::acl::Operation;
+use ottla_security::principal::Principal;
 
 use super::console::NodeBackend;
 use super::header_logins::{self, HeaderLogins, NotAdmitted};
 use super::scrape::Scraper;
-use crate::config::authorizer::metrics_readers;
 use crate::console::guard::Guard;
 use crate::http::message::{Body, Request, Response, response, text};
-use crate::metrics::exposition::CONTENT_TYPE;
-use crate::security::acl::Operation;
-use crate::security::principal::Principal;
 
 pub(super) struct MetricsGate {
     guard: Guard,

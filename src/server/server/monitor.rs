@@ -7,7 +7,16 @@ use std::future::ready;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, OnceLock};
 
+use ottla_base::env::Env;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::nonblocking::without_blocking;
 use ottla_base::warn;
+use ottla_broker::broker::Broker;
+use ottla_broker::broker::tls::NodeTls;
+use ottla_config::config::builder::StartupConfig;
+use ottla_config::config::http::HttpListener;
+use ottla_config::config::layers::Layers;
+use ottla_config::config::listener::{Endpoint, ListenerRole, Listeners};
 use tokio::sync::mpsc;
 
 use super::catch_up::CatchUp;
@@ -20,16 +29,7 @@ use super::node::Ready;
 use super::registry::RegistryListener;
 use super::scrape::Scraper;
 use super::{BoundListener, ListenError, Shared, bind};
-use crate::broker::Broker;
-use crate::broker::tls::NodeTls;
-use crate::config::builder::StartupConfig;
-use crate::config::http::HttpListener;
-use crate::config::layers::Layers;
-use crate::config::listener::{Endpoint, ListenerRole, Listeners};
 use crate::console::Console;
-use crate::env::Env;
-use crate::env::erased::DynEnv;
-use crate::env::nonblocking::without_blocking;
 use crate::http::handshake::Handshakes;
 use crate::http::router::Router;
 use crate::http::{CONSOLE_CONNECTIONS_MAX, HttpServer, REGISTRY_CONNECTIONS_MAX};
@@ -317,7 +317,10 @@ impl Monitor {
         // The consoles of other nodes show this one's traffic, too.
         if self.server.get().is_some() || self.supervisor.default_http.is_some() {
             broker.track_task(
-                self.env.spawn("traffic", crate::broker::console::sample_traffic(broker.clone())),
+                self.env.spawn(
+                    "traffic",
+                    ottla_broker::broker::console::sample_traffic(broker.clone()),
+                ),
             );
         }
         self.set_stage(Stage::Running);

@@ -9,10 +9,9 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use ottla_base::env::clock::Clock;
+use ottla_base::types::Instant;
 use tokio::sync::{Notify, oneshot};
-
-use crate::env::clock::Clock;
-use crate::types::Instant;
 
 /// How long a peer keeps its place while others wait.
 const GRACE: Duration = Duration::from_secs(2);

@@ -2,15 +2,16 @@
 
 use std::path::{Path, PathBuf};
 
+use ottla_base::env::erased::{Boxed, DynEnv};
+use ottla_base::types::{NodeId, Offset};
+use ottla_config::config::builder::{ExpectedCluster, StartupConfig};
+use ottla_controller::controller::driver;
+use ottla_controller::quorum::driver::error::QuorumError;
+use ottla_controller::quorum::driver::recover::{StoppedReplica, StoredQuorum};
+use ottla_storage::directory::startup::{self, LogDirectories};
+
 use super::node::{self, RunError};
 use super::security::NodeSecurity;
-use crate::config::builder::{ExpectedCluster, StartupConfig};
-use crate::controller::driver;
-use crate::directory::startup::{self, LogDirectories};
-use crate::env::erased::{Boxed, DynEnv};
-use crate::quorum::driver::error::QuorumError;
-use crate::quorum::driver::recover::{StoppedReplica, StoredQuorum};
-use crate::types::{NodeId, Offset};
 
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {

@@ -3,16 +3,16 @@
 use std::sync::{Arc, OnceLock};
 
 use hyper::StatusCode;
+use ottla_broker::api::offloaded::poll_offloaded;
+use ottla_broker::coordination::schemas::User;
+use ottla_schema::schema::rest::{CONTENT_TYPE, Call, Error, Method, Reply, code};
+use ottla_security::budget::{Budget, REGISTRY_REQUESTS};
+use ottla_security::principal::Principal;
 
 use super::console::NodeBackend;
 use super::header_logins::{self, HeaderLogins, NotAdmitted};
-use crate::api::offloaded::poll_offloaded;
 use crate::console::guard::Guard;
-use crate::coordination::schemas::User;
 use crate::http::message::{self, Body, Request, Response};
-use crate::schema::rest::{CONTENT_TYPE, Call, Error, Method, Reply, code};
-use crate::security::budget::{Budget, REGISTRY_REQUESTS};
-use crate::security::principal::Principal;
 
 /// A larger body is read on another thread.
 const INLINE_BODY_BYTES_MAX: usize = 64 << 10;

@@ -11,29 +11,30 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use ottla_base::env::Env;
+use ottla_base::env::disk::Disk;
+use ottla_base::env::erased::{Boxed, DynEnv};
+use ottla_base::types::NodeId;
+use ottla_config::config::builder::{ExpectedCluster, StartupConfig};
+use ottla_config::config::lifetimes::{self, Differences, Lifetimes};
+use ottla_config::config::sasl::FIRST_USERS;
+use ottla_controller::controller::driver;
+use ottla_metadata::image::{ConfigResource, MetadataImage};
+use ottla_security::sasl::scram_argument;
+use ottla_storage::directory::error::UNFINISHED_RESTORE;
+use ottla_storage::directory::startup;
+use ottla_storage::log::parallel::try_at_once;
+use ottla_storage::remote::bucket::{Bucket, RemoteError};
+use ottla_storage::remote::identity::{BROKERS, IDENTITY_KEY, RESERVE_KEY, StoreIdentity};
+use ottla_storage::remote::point::CutOffsets;
+use ottla_storage::remote::point_reader::{PointReader, StoredLog};
+
 use super::format::{self, FirstVoters};
-use crate::config::builder::{ExpectedCluster, StartupConfig};
-use crate::config::lifetimes::{self, Differences, Lifetimes};
-use crate::config::sasl::FIRST_USERS;
-use crate::controller::driver;
-use crate::directory::error::UNFINISHED_RESTORE;
-use crate::directory::startup;
-use crate::env::Env;
-use crate::env::disk::Disk;
-use crate::env::erased::{Boxed, DynEnv};
-use crate::log::parallel::try_at_once;
-use crate::metadata::image::{ConfigResource, MetadataImage};
-use crate::remote::bucket::{Bucket, RemoteError};
-use crate::remote::identity::{BROKERS, IDENTITY_KEY, RESERVE_KEY, StoreIdentity};
-use crate::remote::point::CutOffsets;
-use crate::remote::point_reader::{PointReader, StoredLog};
-use crate::security::sasl::scram_argument;
 use crate::server::node::RunError;
 use crate::server::restore::layout::{RestoreLayout, RestoreOptions};
 use crate::server::restore::logs::{LogWriter, write_offset_files};
 use crate::server::restore::transactions::CommitDecisions;
 use crate::server::store::given_cluster_id;
-use crate::types::NodeId;
 
 pub mod choice;
 pub mod layout;

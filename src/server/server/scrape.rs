@@ -8,17 +8,17 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::metrics::exposition::{Exposition, Kind, Labels};
+use ottla_base::types::Instant;
 use ottla_base::warn;
+use ottla_broker::broker::Broker;
+use ottla_broker::broker::metrics::{self, Gathered, History};
 use tokio::sync::oneshot;
 
 use super::health::{Health, Stage};
-use crate::broker::Broker;
-use crate::broker::metrics::{self, Gathered, History};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
-use crate::metrics::exposition::{Exposition, Kind, Labels};
-use crate::types::Instant;
 
 /// After a scrape the next one waits so many times as long as that took, but at most `PAUSE_MAX`.
 const PAUSE_FACTOR: u32 = 3;

@@ -3,27 +3,26 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ottla_base::env::Env;
+use ottla_base::env::erased::DynEnv;
 use ottla_base::warn;
+use ottla_broker::broker::tls::{ListenerTlsError, NodeTls};
+use ottla_client::client::login::Login;
+use ottla_client::client::security::{ClientSecurity, checksum_of, jaas_path, read_jaas_file};
+use ottla_config::config::authorizer::{AUTHORIZER_CLASS, STANDARD_AUTHORIZER};
+use ottla_config::config::builder::StartupConfig;
+use ottla_config::config::layers::Layers;
+use ottla_config::config::sasl::JAAS_FILE;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::messages::MetadataRecord;
+use ottla_security::sasl::credentials::Credentials;
+use ottla_security::sasl::delegation::TokenSettings;
+use ottla_security::sasl::jaas::JaasFile;
+use ottla_security::sasl::settings::ListenerSettings;
+use ottla_security::sasl::{SettingError, scram_argument};
+use ottla_storage::remote::bucket::RemoteError;
 
 use super::logins::{JaasVersion, ListenerLogins, Logins};
-use crate::broker::tls::{ListenerTlsError, NodeTls};
-use crate::client::login::Login;
-use crate::client::security::{ClientSecurity, checksum_of, jaas_path, read_jaas_file};
-use crate::config::authorizer::{AUTHORIZER_CLASS, STANDARD_AUTHORIZER};
-use crate::config::builder::StartupConfig;
-use crate::config::layers::Layers;
-use crate::config::sasl::JAAS_FILE;
-use crate::env::Env;
-use crate::env::erased::DynEnv;
-use crate::metadata::image::MetadataImage;
-use crate::protocol::messages::MetadataRecord;
-use crate::remote::bucket::RemoteError;
-use crate::security::sasl::SettingError;
-use crate::security::sasl::credentials::Credentials;
-use crate::security::sasl::delegation::TokenSettings;
-use crate::security::sasl::jaas::JaasFile;
-use crate::security::sasl::scram_argument;
-use crate::security::sasl::settings::ListenerSettings;
 
 /// The default protects nothing.
 #[derive(Default)]

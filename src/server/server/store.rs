@@ -3,16 +3,16 @@
 
 use std::time::Duration;
 
-use crate::config::builder::{ExpectedCluster, StartupConfig};
-use crate::directory::error::UNFINISHED_RESTORE;
-use crate::directory::meta_properties::{self, MetaProperties};
-use crate::directory::startup;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::disk::Disk;
-use crate::env::erased::DynEnv;
-use crate::log::atomic_write;
-use crate::remote::bucket::{Bucket, RemoteCause, RemoteError};
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::disk::Disk;
+use ottla_base::env::erased::DynEnv;
+use ottla_config::config::builder::{ExpectedCluster, StartupConfig};
+use ottla_storage::directory::error::UNFINISHED_RESTORE;
+use ottla_storage::directory::meta_properties::{self, MetaProperties};
+use ottla_storage::directory::startup;
+use ottla_storage::log::atomic_write;
+use ottla_storage::remote::bucket::{Bucket, RemoteCause, RemoteError};
 
 const WAIT_MAX: Duration = Duration::from_secs(1);
 

@@ -7,34 +7,33 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
+use ottla_base::env::Env;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::net::{Conn, Net};
+use ottla_broker::broker::Broker;
+use ottla_config::config::builder::ConfigBuilder;
+use ottla_config::config::layers::Origin;
 use ottla_os::TokioEnv;
+use ottla_protocol::frame::{decode_response, encode_request};
+use ottla_protocol::messages::api_versions_request::ApiVersionsRequest;
+use ottla_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
+use ottla_protocol::messages::describe_configs_request::{
+    DescribeConfigsRequest, DescribeConfigsResource,
+};
+use ottla_protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
+use ottla_protocol::messages::produce_request::{
+    PartitionProduceData, ProduceRequest, TopicProduceData,
+};
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use ottla_protocol::records::compression::Codec;
+use ottla_protocol::wire::writer::Writer;
+use ottla_protocol::wire::{Records, Request, Text};
 use ottla_testkit::memory::clock::ManualClock;
 use ottla_testkit::memory::net::{MemoryReader, MemoryWriter, PIPE_BYTES};
-use ottla_testkit::memory::settle;
-use ottla_testkit::memory::{MemoryDisk, MemoryEnv};
+use ottla_testkit::memory::{MemoryDisk, MemoryEnv, settle};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::node;
-use crate::broker::Broker;
-use crate::config::builder::ConfigBuilder;
-use crate::config::layers::Origin;
-use crate::env::Env;
-use crate::env::erased::DynEnv;
-use crate::env::net::{Conn, Net};
-use crate::protocol::frame::{decode_response, encode_request};
-use crate::protocol::messages::api_versions_request::ApiVersionsRequest;
-use crate::protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
-use crate::protocol::messages::describe_configs_request::{
-    DescribeConfigsRequest, DescribeConfigsResource,
-};
-use crate::protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
-use crate::protocol::messages::produce_request::{
-    PartitionProduceData, ProduceRequest, TopicProduceData,
-};
-use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
-use crate::protocol::records::compression::Codec;
-use crate::protocol::wire::writer::Writer;
-use crate::protocol::wire::{Records, Request, Text};
 
 const PRODUCE: i16 = 9;
 const STALL_MAX: Duration = Duration::from_secs(60);

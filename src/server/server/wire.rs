@@ -5,11 +5,11 @@
 use std::io;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use ottla_base::env::erased::net::{DynReader, DynWriter};
+use ottla_security::budget::{Budget, Spender, Turn};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::close_reason::CloseReason;
-use crate::env::erased::net::{DynReader, DynWriter};
-use crate::security::budget::{Budget, Spender, Turn};
 
 /// Every peer may send a frame of this size. Few at a time may send a larger one, such as a ticket with many groups.
 pub(super) const SMALL_FRAME_BYTES_MAX: usize = 8 << 10;

@@ -3,13 +3,14 @@
 use std::io;
 use std::path::Path;
 
-use crate::env::Env;
-use crate::env::disk::{Disk, File, Open};
-use crate::env::erased::DynEnv;
-use crate::env::erased::disk::{DynDisk, DynFile};
+use ottla_base::env::Env;
+use ottla_base::env::disk::{Disk, File, Open};
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::erased::disk::{DynDisk, DynFile};
+use ottla_base::types::bound::Bound;
+
 use crate::log::flush_batch::FlushBatch;
 use crate::log::parallel::try_each;
-use crate::types::bound::Bound;
 
 enum Target<'a> {
     File(&'a DynFile),

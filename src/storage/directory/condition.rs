@@ -3,12 +3,12 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use ottla_base::types::Instant;
 use tokio::sync::watch;
 
 use crate::directory::delays::Delays;
 use crate::directory::health::Health;
 use crate::directory::removal_delay::RemovalDelay;
-use crate::types::Instant;
 
 /// Further calls are not timed: older ones are.
 const TIMED_CALLS_MAX: usize = 8;

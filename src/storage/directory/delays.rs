@@ -5,8 +5,9 @@
 
 use std::time::Duration;
 
+use ottla_base::env::disk::SleepingCalls;
+
 use crate::directory::health::HANGING;
-use crate::env::disk::SleepingCalls;
 
 /// A healthy disk may take seconds for one of many cold reads.
 const STUCK: Duration = Duration::from_secs(5);

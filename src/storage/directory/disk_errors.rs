@@ -10,13 +10,13 @@
 use std::io;
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
 use ottla_base::warn;
 
 use crate::directory::flusher::Flusher;
 use crate::directory::reserve::ReserveUse;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
 use crate::log::Log;
 use crate::log::write_error::{WriteError, is_out_of_resources};
 
@@ -88,12 +88,12 @@ mod tests {
     use std::path::Path;
     use std::sync::Arc;
 
+    use ottla_base::env::disk::Disk;
+    use ottla_base::types::{DirectoryId, Offset, TopicId};
     use ottla_os::TokioEnv;
     use ottla_testkit::memory::MemoryEnv;
 
     use super::*;
-    use crate::env::disk::Disk;
-    use crate::types::{DirectoryId, Offset, TopicId};
 
     #[tokio::test]
     async fn a_directory_outlasts_a_burst_of_failed_appends_and_any_lack_of_memory() {

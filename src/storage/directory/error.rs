@@ -3,10 +3,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use ottla_base::types::{DirectoryId, NodeId};
+
 use crate::directory::name::TopicPartition;
 use crate::log::checkpoint_file::FormatError;
 use crate::log::write_error::WriteError;
-use crate::types::{DirectoryId, NodeId};
 
 /// The folder that a log directory has while `ottla restore` writes it.
 pub const UNFINISHED_RESTORE: &str = "restore.unfinished";

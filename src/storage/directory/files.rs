@@ -12,6 +12,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::disk::{Disk, Entry, Space};
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::erased::disk::DynDisk;
+use ottla_base::types::{BrokerEpoch, DirectoryId, NodeId, Uuid};
 use ottla_base::warn;
 
 use super::error::{DirectoryError, io_error, malformed, write_error};
@@ -19,16 +25,9 @@ use super::meta_properties::{self, Access, MetaProperties};
 use super::name::{LogState, TopicPartition};
 use super::offset_checkpoint::{self, OffsetCheckpoint, Offsets};
 use super::removal_delay::RemovalDelay;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::disk::{Disk, Entry, Space};
-use crate::env::erased::DynEnv;
-use crate::env::erased::disk::DynDisk;
-use crate::log::atomic_write;
 use crate::log::checkpoint_file::FormatError;
-use crate::log::deleted_files;
 use crate::log::write_error::WriteError;
-use crate::types::{BrokerEpoch, DirectoryId, NodeId, Uuid};
+use crate::log::{atomic_write, deleted_files};
 
 pub struct DirectoryFiles {
     env: DynEnv,
@@ -459,17 +458,17 @@ pub(crate) async fn read_text<D: Disk>(
 pub mod tests {
     use std::io::IoSlice;
 
+    use ottla_base::env::disk::{File, Open};
+    use ottla_base::types::{Offset, TopicId};
     use ottla_os::TokioEnv;
     use ottla_testkit::memory::{Call, MemoryEnv};
     use tempfile::TempDir;
 
     use super::*;
     use crate::directory::open::{Owner, open_all};
-    use crate::env::disk::{File, Open};
     use crate::log::checkpoint::LEADER_EPOCH_FILE;
     use crate::log::epochs::LeaderEpochs;
     use crate::log::partition_metadata::{self, PARTITION_METADATA_FILE};
-    use crate::types::{Offset, TopicId};
 
     pub const OWNER: Owner = Owner {
         node_id: NodeId(1),

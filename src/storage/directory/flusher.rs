@@ -29,6 +29,14 @@ use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
+use ottla_base::env::clock::Clock;
+use ottla_base::env::disk::lock_of_writers;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::erased::disk::DynFile;
+use ottla_base::env::nonblocking::assert_may_block;
+use ottla_base::env::{Env, probe};
+use ottla_base::metrics::histogram::{Distribution, Histogram};
+use ottla_base::types::{DirectoryId, Instant, Offset, TopicIdPartition};
 use ottla_base::warn;
 use tokio::sync::Notify;
 
@@ -40,20 +48,12 @@ use crate::directory::health::SLOW;
 use crate::directory::journal::file::JournalFile;
 use crate::directory::journal::live_logs::LiveLogs;
 use crate::directory::reserve::DiskReserve;
-use crate::env::clock::Clock;
-use crate::env::disk::lock_of_writers;
-use crate::env::erased::DynEnv;
-use crate::env::erased::disk::DynFile;
-use crate::env::nonblocking::assert_may_block;
-use crate::env::{Env, probe};
 use crate::log::Log;
 use crate::log::append::AppendError;
 use crate::log::flush_batch::FlushBatch;
 use crate::log::small_appends::Unflushed;
 use crate::log::write_error::{is_disk_full, is_out_of_memory, is_too_many_open_files};
 use crate::log::writeback::{SegmentPrefix, Writeback};
-use crate::metrics::histogram::{Distribution, Histogram};
-use crate::types::{DirectoryId, Instant, Offset, TopicIdPartition};
 
 mod gathering;
 mod in_place;

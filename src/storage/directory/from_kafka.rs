@@ -10,6 +10,11 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use ottla_base::env::Env;
+use ottla_base::env::disk::Disk;
+use ottla_base::env::erased::DynEnv;
+use ottla_metadata::image::MetadataImage;
+
 use super::LogDirectory;
 use super::error::{DirectoryError, io_error};
 use super::files::{DirectoryFiles, FoundLog};
@@ -17,13 +22,9 @@ use super::meta_properties::{self, Access, MetaProperties};
 use super::name::{LogState, METADATA_LOG, TopicPartition};
 use super::offset_checkpoint::OffsetCheckpoint;
 use super::startup::has_entries;
-use crate::env::Env;
-use crate::env::disk::Disk;
-use crate::env::erased::DynEnv;
 use crate::log::old_format;
 use crate::log::segment::{FileKind, parse_name};
 use crate::log::verify::UNKNOWN_END;
-use crate::metadata::image::MetadataImage;
 
 /// These files have an entry for each log. Kafka writes them without our checksum, so they show who
 /// has used an unlocked directory last.
@@ -160,15 +161,16 @@ mod tests {
     use std::collections::BTreeMap;
     use std::fs;
 
+    use ottla_base::types::Offset;
+    use ottla_config::config::builder::{ConfigBuilder, ExpectedCluster};
+    use ottla_config::config::layers::Origin;
+
     use super::*;
-    use crate::config::builder::{ConfigBuilder, ExpectedCluster};
-    use crate::config::layers::Origin;
     use crate::directory::files::tests::world;
     use crate::directory::name::TopicPartition;
     use crate::directory::offset_checkpoint::{Offsets, render_offsets};
     use crate::directory::startup::LogDirectories;
     use crate::log::old_format::tests::old_message;
-    use crate::types::Offset;
 
     const FROM_ZOOKEEPER: &str = "version=0\nbroker.id=1\ncluster.id=c\n";
     const OLD_SEGMENT: &str = "ledger-0/00000000000000000100.log";

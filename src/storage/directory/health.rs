@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::types::Instant;
+use ottla_base::types::Instant;
 
 /// A call that takes this long is slow.
 pub const SLOW: Duration = Duration::from_secs(1);

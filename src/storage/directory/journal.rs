@@ -21,11 +21,12 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use ottla_base::env::Env;
+use ottla_base::env::disk::Disk;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::erased::disk::DynDisk;
+
 use super::files::DirectoryFiles;
-use crate::env::Env;
-use crate::env::disk::Disk;
-use crate::env::erased::DynEnv;
-use crate::env::erased::disk::DynDisk;
 
 mod decision;
 pub(super) mod file;

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{DirectoryId, NodeId};
+use ottla_protocol::records;
+
 use crate::log::checkpoint_file::FormatError;
-use crate::protocol::records;
-use crate::types::cold::ColdCollect;
-use crate::types::{DirectoryId, NodeId};
 
 pub const FILE_NAME: &str = "meta.properties";
 

@@ -15,13 +15,14 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
 
+use ottla_base::env::Env;
+use ottla_base::env::disk::{Disk, File, Open, lock_of_writers};
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::erased::disk::DynFile;
+use ottla_base::types::Offset;
+use ottla_protocol::records;
+
 use self::scrub_pass::ScrubPass;
-use crate::env::Env;
-use crate::env::disk::{Disk, File, Open, lock_of_writers};
-use crate::env::erased::DynEnv;
-use crate::env::erased::disk::DynFile;
-use crate::protocol::records;
-use crate::types::Offset;
 
 pub mod scrub_pass;
 

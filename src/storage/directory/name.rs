@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use crate::types::partition_map::PartitionName;
+use ottla_base::types::partition_map::PartitionName;
 
 /// Names one log: a topic and its partition.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -8,12 +8,13 @@
 
 use std::fmt::Write as _;
 
+use ottla_base::types::Offset;
+use ottla_base::types::partition_map::PartitionMap;
+use ottla_protocol::records;
+
 use super::name::TopicPartition;
 use crate::log::checkpoint_file::{self, FormatError, number};
 use crate::log::recovery::CheckpointState;
-use crate::protocol::records;
-use crate::types::Offset;
-use crate::types::partition_map::PartitionMap;
 
 const CHECKSUM_TOPIC: &str = "#crc32c";
 

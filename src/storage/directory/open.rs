@@ -4,17 +4,16 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use ottla_base::env::Env;
+use ottla_base::env::disk::Disk;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::{DirectoryId, NodeId, Uuid};
 use ottla_base::warn;
-
-use crate::directory::meta_properties::{self, MetaProperties};
-use crate::env::Env;
-use crate::env::disk::Disk;
-use crate::env::erased::DynEnv;
-use crate::types::{DirectoryId, NodeId, Uuid};
 
 use super::error::{DirectoryError, UNFINISHED_RESTORE, io_error, malformed};
 use super::files::{DirectoryFiles, DirectoryLock, IGNORED, LOCK, read_text, sync_name};
 use super::from_kafka;
+use crate::directory::meta_properties::{self, MetaProperties};
 
 /// The node that opens the directories.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,6 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ottla_base::env::Env;
+use ottla_base::env::disk::Disk;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::{DirectoryId, Offset, TopicId};
 use serde::Serialize;
 
 use super::error::{DirectoryError, io_error};
@@ -15,12 +19,8 @@ use super::name::{LogState, METADATA_TOPIC, TopicPartition};
 use super::offset_checkpoint::{CheckpointOffsets, OffsetCheckpoint};
 use super::startup::Copies;
 use super::{from_kafka, read_checkpoint};
-use crate::env::Env;
-use crate::env::disk::Disk;
-use crate::env::erased::DynEnv;
 use crate::log::recovery::{CheckpointState, KnownState, OpenError, Preview, PreviewEnding};
 use crate::log::{Log, LogConfig};
-use crate::types::{DirectoryId, Offset, TopicId};
 
 /// What the files of the directory alone do not tell.
 pub struct Node<'a> {

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use ottla_base::env::clock::Clock;
 use tokio::sync::watch;
-
-use crate::env::clock::Clock;
 
 /// It ends early when the disk becomes full: writes then wait for the space of those files.
 pub struct RemovalDelay {

@@ -13,10 +13,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
+use ottla_base::env::Env;
+use ottla_base::env::disk::{Disk, File, Open, Space, lock_of_writers};
+use ottla_base::env::erased::DynEnv;
+
 use crate::directory::offset_checkpoint::OffsetCheckpoint;
-use crate::env::Env;
-use crate::env::disk::{Disk, File, Open, Space, lock_of_writers};
-use crate::env::erased::DynEnv;
 use crate::log::write_error::is_disk_full;
 
 pub const FILE_PREFIX: &str = ".ottla-reserve-";

@@ -8,25 +8,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ottla_base::env::Env;
+use ottla_base::env::disk::Disk;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::{BrokerEpoch, DirectoryId, NodeId, Offset, TopicId};
 use ottla_base::{info, warn};
+use ottla_config::config::broker::BrokerConfig;
+use ottla_config::config::builder::{ExpectedCluster, StartupConfig};
+use ottla_config::config::quorum::Membership;
 
-use crate::config::broker::BrokerConfig;
-use crate::config::builder::{ExpectedCluster, StartupConfig};
-use crate::config::quorum::Membership;
-use crate::directory::LogDirectory;
 use crate::directory::error::{DirectoryError, io_error};
 use crate::directory::files::{CleanShutdown, DirectoryFiles, FoundLog, read_text};
-use crate::directory::from_kafka;
 use crate::directory::journal::lockout;
 use crate::directory::journal::replay::replay;
 use crate::directory::name::{LogState, METADATA_LOG, METADATA_TOPIC, TopicPartition};
 use crate::directory::open::{Owner, open_all, open_some};
-use crate::env::Env;
-use crate::env::disk::Disk;
-use crate::env::erased::DynEnv;
+use crate::directory::{LogDirectory, from_kafka};
 use crate::log::partition_metadata::{self, PARTITION_METADATA_FILE};
 use crate::log::verify::UNKNOWN_END;
-use crate::types::{BrokerEpoch, DirectoryId, NodeId, Offset, TopicId};
 
 /// The directory in which a log was found at startup, and its state.
 #[derive(Clone)]

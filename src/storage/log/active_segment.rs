@@ -4,17 +4,17 @@ use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::path::Path;
 
+use ottla_base::env::disk::{Disk, File, Open};
+use ottla_base::types::Offset;
+use ottla_protocol::records::batch::BatchHeader;
 use serde::{Deserialize, Serialize};
 
-use crate::env::disk::{Disk, File, Open};
 use crate::log::LogConfig;
 use crate::log::index::{OFFSET_ENTRY_BYTES, OffsetEntry, SegmentIndex, TIME_ENTRY_BYTES};
 use crate::log::packed::no_files;
 use crate::log::recovery::facts::LoadedSegment;
 use crate::log::segment::{ClosedSegment, FileKind, Measured, segment_path};
 use crate::log::txn_index::TxnChecksum;
-use crate::protocol::records::batch::BatchHeader;
-use crate::types::Offset;
 
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]

@@ -5,19 +5,19 @@
 
 use std::io::{self, IoSlice};
 
-use crate::env::disk::File;
-use crate::env::{Branches, Env, FileOf};
-use crate::log::Log;
+use ottla_base::env::disk::File;
+use ottla_base::env::{Branches, Env, FileOf};
+use ottla_base::types::bound::Bound;
+use ottla_base::types::{LeaderEpoch, Offset};
+use ottla_protocol::records::batch::{Batch, BatchError, BatchHeader, HEADER_BYTES};
+
 use crate::log::checksums::SMALL_SEGMENT_BYTES_MAX;
 use crate::log::epochs::StaleLeaderEpoch;
-use crate::log::producer_snapshot;
 use crate::log::producer_state::{AppendOrigin, EndTxnMarker, ProducerCheck, ProducerError};
 use crate::log::txn_index::{self, AbortedTxn};
 use crate::log::txn_marker::TxnMarker;
 use crate::log::write_error::is_out_of_resources;
-use crate::protocol::records::batch::{Batch, BatchError, BatchHeader, HEADER_BYTES};
-use crate::types::bound::Bound;
-use crate::types::{LeaderEpoch, Offset};
+use crate::log::{Log, producer_snapshot};
 
 /// The offsets of an appended batch, or of the first one if it is a duplicate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,8 +8,8 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use ottla_base::env::disk::{Disk, File, Open};
 
-use crate::env::disk::{Disk, File, Open};
 use crate::log::write_error::WriteError;
 
 /// The largest file that can be read here.
@@ -74,11 +74,11 @@ pub(crate) fn parent(path: &Path) -> &Path {
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::env::Env;
     use ottla_os::TokioEnv;
     use ottla_testkit::memory::MemoryEnv;
 
     use super::*;
-    use crate::env::Env;
 
     #[tokio::test]
     async fn the_new_contents_take_the_place_of_the_old() {

@@ -6,10 +6,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use ottla_base::env::erased::{Boxed, DynEnv};
+use ottla_base::types::{Offset, TopicId};
+
 use super::recovery::{CheckpointState, KnownState, OpenError, RecoveredLog, RecoveryReport};
 use super::{Log, LogConfig};
-use crate::env::erased::{Boxed, DynEnv};
-use crate::types::{Offset, TopicId};
 
 impl Log<DynEnv> {
     /// As [`Log::open`], for a log that is new or never has gaps.

@@ -6,10 +6,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ottla_base::env::disk::{Disk, File};
+use ottla_base::env::{Env, FileOf};
+use ottla_base::types::Offset;
+use ottla_base::types::bound::Bound;
 use serde::{Deserialize, Serialize};
 
-use crate::env::disk::{Disk, File};
-use crate::env::{Env, FileOf};
 use crate::log::Log;
 use crate::log::atomic_write::write_unsynced;
 use crate::log::checksums::{CHECKSUMS_FILE, LogChecksums};
@@ -20,8 +22,6 @@ use crate::log::parallel::{BACKGROUND_CALLS_MAX, try_at_once};
 use crate::log::segments::Segments;
 use crate::log::unwritten_indexes::{self, UnwrittenIndexes};
 use crate::log::write_error::WriteError;
-use crate::types::Offset;
-use crate::types::bound::Bound;
 
 pub const LEADER_EPOCH_FILE: &str = "leader-epoch-checkpoint";
 

@@ -7,12 +7,12 @@
 
 use std::collections::BTreeMap;
 
+use ottla_base::types::{LeaderEpoch, Offset};
+use ottla_protocol::records;
 use serde::{Deserialize, Serialize};
 
 use crate::log::epochs::{EpochEntry, LeaderEpochs};
 use crate::log::txn_index::TxnChecksum;
-use crate::protocol::records;
-use crate::types::{LeaderEpoch, Offset};
 
 pub const CHECKSUMS_FILE: &str = "partition.checksums";
 

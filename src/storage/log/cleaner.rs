@@ -10,17 +10,18 @@
 
 use std::io;
 
+use ottla_base::env::Env;
+use ottla_base::types::{Offset, ProducerId};
+
 use self::cleanable::CleanableRange;
 use self::cleaning::LogCleaning;
 use self::filter::{LastOfProducer, UnreadableBatch};
 use self::replacement::SegmentReplacement;
 use self::throttle::Throttle;
-use crate::env::Env;
 use crate::log::Log;
 use crate::log::read::{LogView, ReadError};
 use crate::log::scan::{BatchScanner, Step};
 use crate::log::write_error::WriteError;
-use crate::types::{Offset, ProducerId};
 
 pub mod cleanable;
 mod cleaned_segment;

@@ -5,16 +5,16 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::disk::Disk;
+use ottla_base::types::Offset;
+use ottla_base::types::bound::Bound;
 use ottla_base::warn;
 
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::disk::Disk;
 use crate::log::partition_metadata::PARTITION_METADATA_FILE;
 use crate::log::segment::{FILE_KINDS, FileKind, deleted_segment_path, segment_path};
 use crate::log::write_error::WriteError;
-use crate::types::Offset;
-use crate::types::bound::Bound;
 
 /// A file of this name marks a log that is deleted, although its directory is not renamed yet.
 pub const DELETED_LOG_FILE: &str = "log-deleted";

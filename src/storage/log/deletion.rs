@@ -8,9 +8,11 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::env::clock::Clock;
-use crate::env::disk::{Disk, File, Open};
-use crate::env::{Env, FileOf};
+use ottla_base::env::clock::Clock;
+use ottla_base::env::disk::{Disk, File, Open};
+use ottla_base::env::{Env, FileOf};
+use ottla_base::types::Offset;
+
 use crate::log::Log;
 use crate::log::deleted_files::{self, remove_if_exists};
 use crate::log::handles::{self, Hold};
@@ -21,7 +23,6 @@ use crate::log::segment::{
 };
 use crate::log::segments::Segments;
 use crate::log::write_error::{WriteError, is_out_of_resources};
-use crate::types::Offset;
 
 /// Measures the size and age of closed segments that an earlier process wrote.
 pub struct SegmentMeasurement<E: Env> {

@@ -2,15 +2,16 @@
 //!
 //! A segment may be read in several steps, so that the caller can pause between them.
 
-use crate::env::Env;
-use crate::env::disk::File;
+use ottla_base::env::Env;
+use ottla_base::env::disk::File;
+use ottla_base::types::Offset;
+use ottla_protocol::records::batch::BatchHeader;
+
 use crate::log::index::{OffsetEntry, SegmentIndex};
 use crate::log::producer_state::{EndTxnMarker, ProducerStates};
 use crate::log::read::{LogView, ReadError, SegmentView};
 use crate::log::scan::BatchScanner;
 use crate::log::txn_index::{self, AbortedTxn, MARKER_BYTES_MAX};
-use crate::protocol::records::batch::BatchHeader;
-use crate::types::Offset;
 
 /// The indexes of the batches so far.
 pub struct SegmentDeriver {

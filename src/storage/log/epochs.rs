@@ -3,10 +3,10 @@
 //! Pure. Invariants, checked after every change: epochs and start offsets both strictly grow, so the
 //! records of a leader are between its entry and the next one.
 
+use ottla_base::types::{LeaderEpoch, Offset};
 use serde::{Deserialize, Serialize};
 
 use crate::log::checkpoint_file;
-use crate::types::{LeaderEpoch, Offset};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderEpochs {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::env::disk::{Disk, File};
+use ottla_base::env::disk::{Disk, File};
 
 pub struct FlushBatch<F> {
     files: Vec<F>,

@@ -3,10 +3,9 @@
 //! A broker gives out the ids of its block in ascending order, so old producers have the lower ids of a block.
 //! The highest expired id of each block therefore stands for all that expired, and for few others.
 
+use ottla_base::types::ProducerId;
+use ottla_protocol::mirror::is_mirrored_id;
 use serde::{Deserialize, Serialize};
-
-use crate::protocol::mirror::is_mirrored_id;
-use crate::types::ProducerId;
 
 /// The controllers of Kafka and ours give out blocks of this size.
 const BLOCK_IDS: i64 = 1000;
@@ -55,7 +54,7 @@ mod tests {
     fn mirrored_producers_that_expire_leave_a_new_producer_new() {
         let mut forgotten = ForgottenProducers::default();
         for block in 0..100 {
-            forgotten.add(crate::protocol::mirror::mirrored_id(ProducerId(block * BLOCK_IDS)));
+            forgotten.add(ottla_protocol::mirror::mirrored_id(ProducerId(block * BLOCK_IDS)));
         }
         assert!(!forgotten.may_contain(ProducerId(5)));
     }

@@ -22,11 +22,12 @@ use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
-use crate::env::disk::{Disk, Open};
-use crate::env::{Branches, Env, FileOf};
+use ottla_base::env::disk::{Disk, Open};
+use ottla_base::env::{Branches, Env, FileOf};
+use ottla_base::types::Offset;
+use ottla_base::types::bound::Work;
+
 use crate::log::segment::{FileKind, segment_path};
-use crate::types::Offset;
-use crate::types::bound::Work;
 
 const READ_KINDS: [FileKind; 4] =
     [FileKind::Log, FileKind::Index, FileKind::TimeIndex, FileKind::TxnIndex];

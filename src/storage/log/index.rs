@@ -9,10 +9,9 @@
 //! Searches read the files.
 
 use bytes::{Buf, Bytes, BytesMut};
-
+use ottla_base::env::disk::File;
 use serde::{Deserialize, Serialize};
 
-use crate::env::disk::File;
 use crate::log::LogConfig;
 use crate::log::largest_timestamp::NO_TIMESTAMP;
 
@@ -299,10 +298,10 @@ pub async fn read<F: File>(file: &F, at: u64, len_max: u32) -> std::io::Result<B
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::env::disk::{Disk, Open};
     use ottla_testkit::memory::MemoryDisk;
 
     use super::*;
-    use crate::env::disk::{Disk, Open};
 
     #[tokio::test]
     async fn a_search_finds_each_entry_of_an_index_of_many_blocks() {

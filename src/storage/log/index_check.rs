@@ -6,10 +6,11 @@ use std::io::{self, IoSlice};
 use std::path::Path;
 
 use bytes::{Buf, Bytes};
+use ottla_base::env::Env;
+use ottla_base::env::disk::{Disk, File, Open};
+use ottla_base::types::Offset;
 use ottla_base::{error, warn};
 
-use crate::env::Env;
-use crate::env::disk::{Disk, File, Open};
 use crate::log::Log;
 use crate::log::atomic_write::{self, write_atomically};
 use crate::log::derive::SegmentDeriver;
@@ -20,7 +21,6 @@ use crate::log::recovery::replay;
 use crate::log::segment::{FileKind, segment_path};
 use crate::log::txn_index::{self, AbortedTxn, TxnChecksum};
 use crate::log::write_error::WriteError;
-use crate::types::Offset;
 
 /// Why a search has read more than it should in the segment with this base. Its result is right.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -326,8 +326,9 @@ pub(super) fn warn_rebuilt(path: &Path) {
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::types::ProducerId;
+
     use super::*;
-    use crate::types::ProducerId;
 
     fn aborted(first: i64, last_stable: i64) -> [AbortedTxn; 1] {
         [AbortedTxn {

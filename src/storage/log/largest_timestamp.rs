@@ -5,12 +5,13 @@
 //! There are hardly any of those if timestamps grow. If there are many, only the last ones are read,
 //! and the others wait until the age of the segment is about to cost records.
 
-use crate::env::{Env, FileOf};
+use ottla_base::env::{Env, FileOf};
+use ottla_base::types::Offset;
+
 use crate::log::index::{self, TimeEntry};
 use crate::log::read::{LogView, ReadError, SegmentView, ignore_unreadable};
 use crate::log::scan::{BatchScanner, Step};
 use crate::log::segment::{FileKind, LargestTimestamp};
-use crate::types::Offset;
 
 /// The largest timestamp of records that have none.
 pub(super) const NO_TIMESTAMP: i64 = -1;

@@ -2,9 +2,8 @@
 //!
 //! start <= end, recovery_point <= in_place_end <= durable_end <= end: asserted after each change.
 
+use ottla_base::types::Offset;
 use serde::{Deserialize, Serialize};
-
-use crate::types::Offset;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogOffsets {

@@ -6,7 +6,7 @@
 use std::io;
 use std::path::Path;
 
-use crate::env::disk::{Disk, File, Open};
+use ottla_base::env::disk::{Disk, File, Open};
 
 /// So many bytes of a message are enough for `begins_with_message`.
 pub const HEAD_BYTES: u32 = 4096;
@@ -49,8 +49,9 @@ fn field_end(head: &[u8], at: usize) -> Option<usize> {
 
 #[cfg(test)]
 pub mod tests {
+    use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+
     use super::*;
-    use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 
     /// A message without a key. Nothing here reads its checksum.
     pub(crate) fn old_message(magic: u8, offset: i64) -> Vec<u8> {

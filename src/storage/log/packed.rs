@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use ottla_base::env::Env;
 use serde::ser::Error as _;
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::env::Env;
 use crate::log::Log;
 use crate::log::segments::Segments;
 

@@ -4,8 +4,8 @@
 //! hexadecimal digits>` over the two. Without it a damaged id would look like that of another topic, and
 //! the log would be treated as stray.
 
-use crate::protocol::records;
-use crate::types::TopicId;
+use ottla_base::types::TopicId;
+use ottla_protocol::records;
 
 pub const PARTITION_METADATA_FILE: &str = "partition.metadata";
 

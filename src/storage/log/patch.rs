@@ -11,11 +11,11 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use ottla_base::types::{LeaderEpoch, Offset};
+use ottla_protocol::records::batch::Batch;
 use serde::{Deserialize, Serialize};
 
 use crate::log::verify::{Corruption, Expected, Hole};
-use crate::protocol::records::batch::Batch;
-use crate::types::{LeaderEpoch, Offset};
 
 #[cfg(test)]
 mod tests;

@@ -7,14 +7,14 @@
 use std::io::IoSlice;
 use std::path::Path;
 
+use ottla_base::types::Offset;
+use ottla_protocol::records::batch::BatchHeader;
 use serde::{Deserialize, Serialize};
 
 use crate::log::flush_batch::FlushBatch;
 use crate::log::packed::no_files;
 use crate::log::partition_metadata::PARTITION_METADATA_FILE;
 use crate::log::small_appends::{AppendedBytes, BatchMark, SmallAppends};
-use crate::protocol::records::batch::BatchHeader;
-use crate::types::Offset;
 
 /// What the next flush of one log has to sync.
 #[derive(Serialize, Deserialize)]

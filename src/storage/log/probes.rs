@@ -1,10 +1,11 @@
 //! The events that a log reports to the simulator.
 
-use crate::env::{Env, probe};
+use ottla_base::env::{Env, probe};
+use ottla_base::types::{LeaderEpoch, Offset};
+use ottla_protocol::records::batch::BatchHeader;
+
 use crate::log::Log;
 use crate::log::producer_state::BatchMetadata;
-use crate::protocol::records::batch::BatchHeader;
-use crate::types::{LeaderEpoch, Offset};
 
 impl<E: Env> Log<E> {
     pub fn probe_epochs(&self) -> Vec<(LeaderEpoch, Offset)> {

@@ -15,10 +15,10 @@
 //! milliseconds, in place of a coordinator epoch. Those readers drop it, or replace it by the next.
 
 use bytes::Buf;
+use ottla_base::types::{Offset, ProducerId};
+use ottla_protocol::records;
 
 use crate::log::producer_state::{BatchMetadata, ProducerState, ProducerStates};
-use crate::protocol::records;
-use crate::types::{Offset, ProducerId};
 
 const VERSION: i16 = 1;
 const HEAD_BYTES: usize = 6;

@@ -11,11 +11,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ottla_base::types::{Offset, ProducerId, ProducerIdAndEpoch};
+use ottla_protocol::records::batch::{BatchHeader, sequence_plus};
 use serde::{Deserialize, Serialize};
 
 use crate::log::forgotten_producers::ForgottenProducers;
-use crate::protocol::records::batch::{BatchHeader, sequence_plus};
-use crate::types::{Offset, ProducerId, ProducerIdAndEpoch};
 
 /// A duplicate is recognized if it repeats one of this many latest batches of a producer.
 pub const BATCHES_RETAINED: usize = 5;

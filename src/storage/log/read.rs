@@ -13,9 +13,12 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use ottla_base::env::disk::File;
+use ottla_base::env::{Env, FileOf};
+use ottla_base::types::Offset;
+use ottla_protocol::mirror::is_filler;
+use ottla_protocol::records::batch::{Batch, BatchHeader, HEADER_BYTES};
 
-use crate::env::disk::File;
-use crate::env::{Env, FileOf};
 use crate::log::active_segment::ActiveSegment;
 use crate::log::handles::{self, HandleTable, Hold};
 use crate::log::index::{self, OffsetEntry, UNINDEXED_BYTES_MAX};
@@ -27,9 +30,6 @@ use crate::log::txn_blocks::TxnBlocks;
 use crate::log::txn_index::{self, AbortedTxn, TxnChecksum};
 use crate::log::unwritten_indexes::UnwrittenIndexes;
 use crate::log::write_error::is_out_of_resources;
-use crate::protocol::mirror::is_filler;
-use crate::protocol::records::batch::{Batch, BatchHeader, HEADER_BYTES};
-use crate::types::Offset;
 
 /// What to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

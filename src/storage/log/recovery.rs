@@ -17,18 +17,19 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ottla_base::env::disk::{Disk, Open};
+use ottla_base::env::{Env, FileOf};
+use ottla_base::types::{LeaderEpoch, Offset, TopicId};
+
 use self::facts::{Damage, Known};
 use self::opening::{Failure, Mode, Opening};
 use self::step::FileName;
-use crate::env::disk::{Disk, Open};
-use crate::env::{Env, FileOf};
 use crate::log::epochs::StaleLeaderEpoch;
 use crate::log::segment::segment_path;
 use crate::log::unwritten_indexes::UnwrittenIndexes;
 use crate::log::verify::UNKNOWN_END;
 use crate::log::write_error::is_out_of_resources;
 use crate::log::{Log, LogConfig};
-use crate::types::{LeaderEpoch, Offset, TopicId};
 
 mod cut;
 mod epochs;

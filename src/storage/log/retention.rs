@@ -2,8 +2,9 @@
 //!
 //! Pure. Whole segments are deleted, oldest first, and never one that ends past the high watermark.
 
+use ottla_base::types::Offset;
+
 use crate::log::LogConfig;
-use crate::types::Offset;
 
 /// A segment, as retention sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

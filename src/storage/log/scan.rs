@@ -7,13 +7,13 @@ use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
+use ottla_base::env::disk::File;
+use ottla_base::types::Offset;
+use ottla_protocol::records;
+use ottla_protocol::records::batch::{Batch, BatchError, BatchHeader, HEADER_BYTES};
 
-use crate::env::disk::File;
 use crate::log::index;
 use crate::log::read::ReadError;
-use crate::protocol::records;
-use crate::protocol::records::batch::{Batch, BatchError, BatchHeader, HEADER_BYTES};
-use crate::types::Offset;
 
 /// The first size of a chunk when only headers are read. It grows if the batches are small.
 const CHUNK_BYTES_MIN: u32 = 4 << 10;
@@ -233,12 +233,12 @@ impl<F: File> BatchScanner<F> {
 mod tests {
     use std::path::Path;
 
+    use ottla_base::env::Env;
+    use ottla_base::env::disk::{Disk, Open};
     use ottla_os::TokioEnv;
     use ottla_testkit::memory::MemoryEnv;
 
     use super::*;
-    use crate::env::Env;
-    use crate::env::disk::{Disk, Open};
 
     #[tokio::test]
     async fn chunks_grow_until_the_scanner_leaps_over_one() {

@@ -3,11 +3,11 @@
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
+use ottla_base::types::Offset;
 use serde::{Deserialize, Serialize};
 
 use crate::log::index::SegmentIndex;
 use crate::log::txn_index::{self, AbortedTxn, TxnChecksum};
-use crate::types::Offset;
 
 /// The types of files of a segment, which are the endings of their names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,13 +6,15 @@ use std::io::{self, IoSlice};
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
-use crate::env::disk::{Disk, File, Open};
-use crate::env::{Branches, Env, FileOf};
-use crate::log::LogConfig;
+use ottla_base::env::disk::{Disk, File, Open};
+use ottla_base::env::{Branches, Env, FileOf};
+use ottla_base::types::Offset;
+use ottla_base::types::bound::Bound;
+use ottla_protocol::records::batch::BatchHeader;
+
 use crate::log::active_segment::ActiveSegment;
 use crate::log::atomic_write::write_unsynced;
 use crate::log::checksums::{self, LogChecksums, SMALL_SEGMENT_BYTES_MAX};
-use crate::log::deleted_files;
 use crate::log::epochs::LeaderEpochs;
 use crate::log::handles::{HandleTable, Hold};
 use crate::log::packed::{Packer, Unpacker};
@@ -27,9 +29,7 @@ use crate::log::txn_blocks::TxnBlocks;
 use crate::log::txn_index::TxnChecksum;
 use crate::log::unwritten_indexes::UnwrittenIndexes;
 use crate::log::write_error::is_out_of_resources;
-use crate::protocol::records::batch::BatchHeader;
-use crate::types::Offset;
-use crate::types::bound::Bound;
+use crate::log::{LogConfig, deleted_files};
 
 /// A segment whose files are open, so that truncating them needs no more file descriptors.
 pub struct ReopenedSegment<E: Env> {

@@ -7,11 +7,10 @@ use std::io::IoSlice;
 use std::path::Path;
 use std::sync::Arc;
 
+use ottla_base::types::Offset;
+use ottla_protocol::records;
+use ottla_protocol::records::batch::BatchHeader;
 use serde::{Deserialize, Serialize};
-
-use crate::protocol::records;
-use crate::protocol::records::batch::BatchHeader;
-use crate::types::Offset;
 
 /// What a log has to flush.
 pub enum Unflushed<F> {

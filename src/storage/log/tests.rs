@@ -5,21 +5,20 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ottla_base::env::Env;
+use ottla_base::env::disk::{Disk, File};
+use ottla_base::types::{LeaderEpoch, Offset, ProducerId, TopicId};
 use ottla_os::TokioEnv;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::build::{self, BatchBuilder, BatchOptions, NewRecord};
 use ottla_testkit::memory::MemoryEnv;
 
-use crate::env::Env;
-use crate::env::disk::{Disk, File};
 use crate::log::append::AppendInfo;
-use crate::log::checkpoint;
 use crate::log::flush_batch::FlushBatch;
 use crate::log::producer_state::AppendOrigin;
 use crate::log::read::ReadRequest;
 use crate::log::recovery::{CheckpointState, OpenError, RecoveryReport};
-use crate::log::{Log, LogConfig};
-use crate::protocol::records::batch::Batch;
-use crate::protocol::records::build::{self, BatchBuilder, BatchOptions, NewRecord};
-use crate::types::{LeaderEpoch, Offset, ProducerId, TopicId};
+use crate::log::{Log, LogConfig, checkpoint};
 
 mod append;
 mod cleaner;

@@ -3,20 +3,20 @@
 //! The time index gives a position before the record, the headers from there on give its batch, and the
 //! batch is decompressed. All of it happens outside the lock, on a view of the log.
 
+use ottla_base::env::{Env, FileOf};
+use ottla_base::types::{LeaderEpoch, Offset, TopicId};
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::compression::demand;
+use ottla_protocol::records::iter::RecordTime;
 use ottla_security::budget::Spender;
 use ottla_security::codec_memory::{CodecMemory, Reservation};
 
-use crate::env::{Env, FileOf};
 use crate::log::index::{self, UNINDEXED_BYTES_MAX};
 use crate::log::index_check::IndexFault;
 use crate::log::largest_timestamp::TimeCheck;
 use crate::log::read::{LogView, ReadError, SegmentView, ignore_unreadable};
 use crate::log::scan::BatchScanner;
 use crate::log::segment::FileKind;
-use crate::protocol::records::batch::Batch;
-use crate::protocol::records::compression::demand;
-use crate::protocol::records::iter::RecordTime;
-use crate::types::{LeaderEpoch, Offset, TopicId};
 
 /// If the record lies further within its decompressed batch, the result is the first offset of that.
 const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;

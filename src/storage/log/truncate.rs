@@ -7,8 +7,10 @@
 use std::io;
 use std::sync::Arc;
 
-use crate::env::Env;
-use crate::env::disk::Disk;
+use ottla_base::env::Env;
+use ottla_base::env::disk::Disk;
+use ottla_base::types::Offset;
+
 use crate::log::LogConfig;
 use crate::log::read::{LogView, ReadError, SegmentView};
 use crate::log::recovery::facts::{LoadedSegment, SegmentFiles};
@@ -16,7 +18,6 @@ use crate::log::recovery::load;
 use crate::log::recovery::replay::{self, RestoredProducers};
 use crate::log::segment::{FileKind, segment_path};
 use crate::log::txn_index::{self, TxnChecksum};
-use crate::types::Offset;
 
 /// A truncation that is being prepared.
 pub struct Truncation<E: Env> {

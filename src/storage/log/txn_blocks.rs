@@ -10,14 +10,14 @@ use std::ops::Range;
 use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
+use ottla_base::env::{Env, FileOf};
+use ottla_base::types::Offset;
 use serde::{Deserialize, Serialize};
 
-use crate::env::{Env, FileOf};
 use crate::log::index;
 use crate::log::read::{LogView, ReadError, SegmentView, ignore_unreadable};
 use crate::log::segment::FileKind;
 use crate::log::txn_index::{self, AbortedTxn, ENTRY_BYTES, TxnChecksum};
-use crate::types::Offset;
 
 pub(super) const BLOCK_BYTES: usize = 128 * ENTRY_BYTES;
 

@@ -5,12 +5,12 @@
 //! markers. A segment has the file only if an abort marker lies in it. Pure.
 
 use bytes::Buf;
+use ottla_base::types::{Offset, ProducerId};
+use ottla_protocol::records;
+use ottla_protocol::records::batch::{Batch, BatchHeader};
+use ottla_protocol::records::control::ControlType;
 
 use crate::log::producer_state::{EndTxnMarker, ProducerStates};
-use crate::protocol::records;
-use crate::protocol::records::batch::{Batch, BatchHeader};
-use crate::protocol::records::control::ControlType;
-use crate::types::{Offset, ProducerId};
 
 pub const ENTRY_BYTES: usize = 34;
 const VERSION: i16 = 0;

@@ -4,11 +4,10 @@
 //! the epoch of the coordinator: i16 version = 0, i32 epoch.
 
 use bytes::Bytes;
-
-use crate::protocol::records::batch::Batch;
-use crate::protocol::records::build::{BatchBuilder, BatchOptions, Producer};
-use crate::protocol::records::control::ControlType;
-use crate::types::ProducerIdAndEpoch;
+use ottla_base::types::ProducerIdAndEpoch;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, Producer};
+use ottla_protocol::records::control::ControlType;
 
 const NO_SEQUENCE: i32 = -1;
 /// A timestamp in the future delays the retention of its segment. So a leader takes the time of the
@@ -59,10 +58,11 @@ impl TxnMarker {
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::types::ProducerId;
+
     use super::*;
     use crate::log::producer_state::EndTxnMarker;
     use crate::log::txn_index;
-    use crate::types::ProducerId;
 
     #[test]
     fn a_log_reads_the_marker_that_was_asked_for() {

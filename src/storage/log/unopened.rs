@@ -4,13 +4,14 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::env::Env;
+use ottla_base::env::Env;
+use ottla_base::types::Offset;
+
 use crate::log::active_segment::ActiveSegment;
 use crate::log::epochs::LeaderEpochs;
 use crate::log::segment::ClosedSegment;
 use crate::log::segments::Segments;
 use crate::log::verify::{Expected, Piece, SegmentVerifier, UNKNOWN_END};
-use crate::types::Offset;
 
 /// The segments at `bases`, for reads before the end of the log is known. All count as closed ones.
 pub(super) fn segments_of_unknown_end<E: Env>(

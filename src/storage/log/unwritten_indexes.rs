@@ -7,11 +7,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::env::disk::Disk;
+use ottla_base::env::disk::Disk;
+use ottla_base::types::Offset;
+
 use crate::log::atomic_write::write_unsynced;
 use crate::log::index::SegmentIndex;
 use crate::log::segment::{FileKind, segment_path};
-use crate::types::Offset;
 
 /// By the base offsets of their segments.
 pub type UnwrittenIndexes = BTreeMap<Offset, SegmentIndex>;

@@ -3,14 +3,15 @@
 use std::future::Future;
 use std::io;
 
+use ottla_base::env::{Env, FileOf};
+use ottla_base::types::Offset;
+
 use super::producer_state::ProducerStates;
 use super::read::ReadError;
 use super::recovery::replay::{self, RestoredProducers};
 use super::retention::SegmentSummary;
 use super::txn_index::AbortedTxn;
 use super::{Log, producer_snapshot};
-use crate::env::{Env, FileOf};
-use crate::types::Offset;
 
 impl<E: Env> Log<E> {
     /// The active segment is the last. `None` if one was not measured yet.

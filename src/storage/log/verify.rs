@@ -7,15 +7,16 @@
 use std::io;
 use std::ops::Range;
 
+use ottla_base::env::{Env, FileOf};
+use ottla_base::types::{LeaderEpoch, Offset};
+use ottla_protocol::records::batch::{Batch, BatchError, BatchHeader};
+
 use self::damaged_file::DamagedFile;
-use crate::env::{Env, FileOf};
 use crate::log::Log;
 use crate::log::epochs::LeaderEpochs;
 use crate::log::read::{LogView, ReadError, SegmentView};
 use crate::log::scan::BatchScanner;
 use crate::log::write_error::is_out_of_resources;
-use crate::protocol::records::batch::{Batch, BatchError, BatchHeader};
-use crate::types::{LeaderEpoch, Offset};
 
 mod damaged_file;
 mod excerpt;

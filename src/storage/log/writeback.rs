@@ -1,8 +1,9 @@
 //! Syncs the records that only the journal has made durable, while later appends go on to use it.
 
-use crate::env::{Env, FileOf};
+use ottla_base::env::{Env, FileOf};
+use ottla_base::types::Offset;
+
 use crate::log::Log;
-use crate::types::Offset;
 
 /// What frees the journal of a log's present records.
 pub enum Writeback<F> {

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::env::Env;
-use crate::env::clock::Clock;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+
 use crate::partition::Partition;
 use crate::partition::waiters::WaiterId;
 

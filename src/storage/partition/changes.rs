@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
+use ottla_base::types::partition_map::PartitionMap;
+use ottla_base::types::{Offset, TopicIdPartition};
 use tokio::sync::Notify;
 
 use crate::partition::Partition;
-use crate::types::partition_map::PartitionMap;
-use crate::types::{Offset, TopicIdPartition};
 
 #[derive(Default)]
 pub struct ChangedPartitions {

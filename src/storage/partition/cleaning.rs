@@ -7,13 +7,14 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::probe::CleaningRules;
+use ottla_base::types::bound::Bound;
 use tokio::sync::OwnedRwLockReadGuard;
 
 use crate::directory::reserve::ReserveUse;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
-use crate::env::probe::CleaningRules;
 use crate::log::cleaner::cleanable::CleanableRange;
 use crate::log::cleaner::cleaning::LogCleaning;
 use crate::log::cleaner::replacement::SegmentReplacement;
@@ -21,7 +22,6 @@ use crate::log::cleaner::throttle::Throttle;
 use crate::log::cleaner::{CleanError, CleanerOptions};
 use crate::log::write_error::WriteError;
 use crate::partition::{Partition, State};
-use crate::types::bound::Bound;
 
 /// A log that can be cleaned, and how dirty it is.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -9,10 +9,12 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
+use ottla_base::env::Branches;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::Offset;
+use ottla_base::types::bound::Bound;
 use serde::{Deserialize, Serialize};
 
-use crate::env::Branches;
-use crate::env::erased::DynEnv;
 use crate::log::patch::{Excerpt, PatchRules};
 use crate::log::read::{FileSlice, ReadError};
 use crate::log::verify::{Hole, Piece, SegmentVerifier};
@@ -21,8 +23,6 @@ use crate::partition::fetch::FetchError;
 use crate::partition::follower::ReplicaFetch;
 use crate::partition::replication::ReplicaTruncation;
 use crate::partition::{Partition, State};
-use crate::types::Offset;
-use crate::types::bound::Bound;
 
 /// Of one survey. Later holes wait for the next one.
 const HOLES_MAX: usize = 10_000;

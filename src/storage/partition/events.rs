@@ -3,12 +3,14 @@
 
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::probe::{Cause, CleaningRules, Event, RetentionRules};
 use ottla_base::error;
+use ottla_base::types::{LeaderEpoch, Offset, TopicId};
+use ottla_config::config::topic::TopicConfig;
+use ottla_protocol::records::batch::BatchHeader;
 
-use crate::config::topic::TopicConfig;
-use crate::env::Env;
-use crate::env::erased::DynEnv;
-use crate::env::probe::{Cause, CleaningRules, Event, RetentionRules};
 use crate::log::append::{AppendError, AppendInfo};
 use crate::log::probes::probe_sequence;
 use crate::log::producer_state::ProducerError;
@@ -16,8 +18,6 @@ use crate::log::read::{FileSlice, ReadError};
 use crate::log::write_error::is_out_of_resources;
 use crate::partition::fetch::FetchParams;
 use crate::partition::{Partition, State};
-use crate::protocol::records::batch::BatchHeader;
-use crate::types::{LeaderEpoch, Offset, TopicId};
 
 impl Partition {
     fn probe(&self, event: impl FnOnce(TopicId, i32) -> Event) {

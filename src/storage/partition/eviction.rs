@@ -5,9 +5,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use ottla_base::types::Instant;
 use serde::{Deserialize, Serialize};
-
-use crate::types::Instant;
 
 /// A flush of less than this part of the kept bytes is a small one.
 const SMALL_FLUSH_PART: u64 = 64;

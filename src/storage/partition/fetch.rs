@@ -8,19 +8,19 @@ use std::ops::Range;
 use std::{io, mem};
 
 use bytes::{Bytes, BytesMut};
+use ottla_base::env::clock::Clock;
+use ottla_base::env::disk::File;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::{Branches, Env};
+use ottla_base::types::bound::Work;
+use ottla_base::types::{LeaderEpoch, NodeId, Offset};
 
 use super::tier::TieredRead;
-use crate::env::clock::Clock;
-use crate::env::disk::File;
-use crate::env::erased::DynEnv;
-use crate::env::{Branches, Env};
 use crate::log::epochs::EpochEndOffset;
 use crate::log::read::{FileSlice, FoundSlice, OffsetOutOfRange, ReadError, ReadPlan, ReadRequest};
 use crate::partition::corruption::cut_before_hole;
 use crate::partition::replica::LeadershipError;
 use crate::partition::{Partition, State, Unavailable};
-use crate::types::bound::Work;
-use crate::types::{LeaderEpoch, NodeId, Offset};
 
 #[cfg(test)]
 mod tests;

@@ -7,11 +7,11 @@
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
+use ottla_base::types::{Instant, LeaderEpoch, NodeId, Offset};
 use serde::{Deserialize, Serialize};
 
 use crate::log::epochs::{EpochEndOffset, LeaderEpochs};
 use crate::partition::replica::Effect;
-use crate::types::{Instant, LeaderEpoch, NodeId, Offset};
 
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 pub struct Follower {

@@ -1,13 +1,13 @@
 //! The numbers of a partition that metrics show. A packed partition has them at the front of its bytes, so reading
 //! them unpacks nothing.
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::{Instant, LeaderEpoch, Offset};
 use serde::{Deserialize, Serialize};
 
 use super::State;
 use super::list_offsets::ListOffsetsParams;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::types::{Instant, LeaderEpoch, Offset};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gauges {

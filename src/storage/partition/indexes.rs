@@ -3,15 +3,16 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::Offset;
+
 use crate::log::index_check::{IndexCheck, IndexFault, SegmentToCheck};
 use crate::log::read::ReadError;
 use crate::log::write_error::WriteError;
 use crate::partition::Partition;
 use crate::partition::corruption::LayoutVersion;
-use crate::types::Offset;
 
 /// How often a check of the active segment reads on, because more transactions were aborted.
 const CATCH_UPS_MAX: usize = 16;

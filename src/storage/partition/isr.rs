@@ -4,9 +4,8 @@
 //! valid. So it waits for every replica that may be a member. Then each possible next leader has all
 //! committed records.
 
+use ottla_base::types::{BrokerEpoch, NodeId};
 use serde::{Deserialize, Serialize};
-
-use crate::types::{BrokerEpoch, NodeId};
 
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 pub struct Isr {

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 
+use ottla_base::types::TopicIdPartition;
 use tokio::sync::Notify;
 
 use crate::partition::Partition;
-use crate::types::TopicIdPartition;
 
 pub struct IsrChanges {
     waiting: Mutex<BTreeMap<TopicIdPartition, Weak<Partition>>>,

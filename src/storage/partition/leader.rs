@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
+use ottla_base::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset};
+use ottla_metadata::topic::PartitionRegistration;
 use serde::{Deserialize, Serialize};
 
-use crate::metadata::topic::PartitionRegistration;
 use crate::partition::isr::Isr;
-use crate::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset};
 
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 pub struct Leader {

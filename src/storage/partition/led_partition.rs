@@ -8,8 +8,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use ottla_base::env::Env;
+use ottla_base::types::{LeaderEpoch, Offset, VerificationGuard};
+use ottla_protocol::records::batch::Batch;
 
-use crate::env::Env;
 use crate::log::producer_state::AppendOrigin;
 use crate::log::read::ReadError;
 use crate::log::txn_marker::TxnMarker;
@@ -17,8 +19,6 @@ use crate::partition::Partition;
 use crate::partition::fetch::{FetchParams, FoundRecords, read_bytes};
 use crate::partition::produce::{Acks, AppendOutcome, AppendTerms, ProduceError};
 use crate::partition::waiters::WaiterId;
-use crate::protocol::records::batch::Batch;
-use crate::types::{LeaderEpoch, Offset, VerificationGuard};
 
 pub struct LedPartition {
     partition: Arc<Partition>,

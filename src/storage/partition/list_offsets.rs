@@ -1,5 +1,6 @@
 //! Finds offsets by position or timestamp (ListOffsets).
 
+use ottla_base::types::{LeaderEpoch, Offset};
 use ottla_security::codec_memory::CodecMemory;
 
 use crate::log::timestamp_lookup::{OffsetAndTimestamp, SearchMemory};
@@ -7,7 +8,6 @@ use crate::partition::fetch::FetchError;
 use crate::partition::gauges::Gauges;
 use crate::partition::replica::LeadershipError;
 use crate::partition::{Partition, State};
-use crate::types::{LeaderEpoch, Offset};
 
 /// Who asks for an offset.
 #[derive(Clone, Copy, Debug)]

@@ -5,19 +5,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::disk::File;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::probe::Cause;
+use ottla_base::types::{LeaderEpoch, Offset};
+use ottla_config::config::topic::TopicConfig;
 use tokio::sync::{OwnedMutexGuard, OwnedRwLockReadGuard};
 
-use crate::config::topic::TopicConfig;
 use crate::directory::disk_errors::Remedy;
 use crate::directory::flusher::Flushable;
 use crate::directory::offset_checkpoint::CheckpointOffsets;
 use crate::directory::removal_delay::RemovalDelay;
 use crate::directory::reserve::ReserveUse;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::disk::File;
-use crate::env::erased::DynEnv;
-use crate::env::probe::Cause;
 use crate::log::LogConfig;
 use crate::log::checkpoint::{CompletedCheckpoint, LogCheckpoint};
 use crate::log::deletion::{Measurements, SegmentDeletion};
@@ -26,7 +27,6 @@ use crate::log::read::ReadError;
 use crate::log::write_error::is_disk_full;
 use crate::partition::fetch::FetchError;
 use crate::partition::{Partition, Unavailable};
-use crate::types::{LeaderEpoch, Offset};
 
 /// In DeleteRecords this offset stands for the high watermark.
 pub const HIGH_WATERMARK: i64 = -1;

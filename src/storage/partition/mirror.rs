@@ -6,16 +6,17 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::env::Env;
-use crate::env::clock::Clock;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::Offset;
+use ottla_protocol::mirror::mirrored_batch;
+use ottla_protocol::records::batch::{Batch, BatchError};
+use ottla_protocol::records::compression::UnknownCodec;
+
 use crate::log::producer_state::AppendOrigin;
 use crate::log::txn_index;
 use crate::partition::Partition;
 use crate::partition::produce::{Acks, Appended, ProduceError};
-use crate::protocol::mirror::mirrored_batch;
-use crate::protocol::records::batch::{Batch, BatchError};
-use crate::protocol::records::compression::UnknownCodec;
-use crate::types::Offset;
 
 /// A batch of the source that has passed the checks, in the form in which the copy stores it.
 pub struct MirroredBatch(Batch);

@@ -2,12 +2,12 @@
 //!
 //! A consumer that has read all of a transactional topic stands before the last marker, and nothing waits for it.
 
+use ottla_base::types::Offset;
+use ottla_protocol::records::batch::{BatchHeader, HEADER_BYTES};
 use serde::{Deserialize, Serialize};
 
 use super::Partition;
 use super::fetch::{FetchError, FetchParams, read_bytes};
-use crate::protocol::records::batch::{BatchHeader, HEADER_BYTES};
-use crate::types::Offset;
 
 /// The batches that one search passes over.
 const SKIPPED_MAX: usize = 64;

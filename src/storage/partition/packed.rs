@@ -9,15 +9,16 @@
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, MutexGuard};
 
+use ottla_base::types::work_count::WorkCount;
+use ottla_config::config::topic::TopicConfig;
+
 use super::gauges::Gauges;
-use crate::config::topic::TopicConfig;
 use crate::log::Log;
 use crate::log::packed::{Packer, Unpacker};
 use crate::partition::changes::ChangedPartitions;
 use crate::partition::isr_changes::IsrChanges;
 use crate::partition::waiters::Waiters;
 use crate::partition::{Partition, State};
-use crate::types::work_count::WorkCount;
 
 /// A state with more producers or segments than fit is not packed, because unpacking it would take long.
 const PACKED_BYTES_MAX: usize = 2048;

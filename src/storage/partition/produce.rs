@@ -4,11 +4,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::{LeaderEpoch, Offset, ProducerId, ProducerIdAndEpoch, VerificationGuard};
+use ottla_config::config::topic::TopicConfig;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::validate::ValidationError;
 
-use crate::config::topic::TopicConfig;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
 use crate::log::Log;
 use crate::log::append::{AppendError, AppendInfo};
 use crate::log::producer_state::{AppendOrigin, ProducerCheck};
@@ -17,9 +20,6 @@ use crate::partition::replica::LeadershipError;
 use crate::partition::validation::Validation;
 use crate::partition::waiters::WaiterId;
 use crate::partition::{Partition, State, Unavailable};
-use crate::protocol::records::batch::Batch;
-use crate::protocol::records::validate::ValidationError;
-use crate::types::{LeaderEpoch, Offset, ProducerId, ProducerIdAndEpoch, VerificationGuard};
 
 /// When a batch is acknowledged (`acks`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

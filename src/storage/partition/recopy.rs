@@ -11,12 +11,14 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::disk::Disk;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::bound::Bound;
+use ottla_base::types::{Instant, Offset};
 use tokio::sync::OwnedRwLockReadGuard;
 
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::disk::Disk;
-use crate::env::erased::DynEnv;
 use crate::log::cleaner::CleanError;
 use crate::log::cleaner::recopy::Recopy;
 use crate::log::cleaner::replacement::SegmentReplacement;
@@ -27,8 +29,6 @@ use crate::partition::Partition;
 use crate::partition::cleaning::RetentionPause;
 use crate::partition::corruption::Survey;
 use crate::partition::repair::RepairError;
-use crate::types::bound::Bound;
-use crate::types::{Instant, Offset};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -5,16 +5,16 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::{Branches, Env};
+use ottla_base::types::Offset;
+use ottla_base::types::bound::Bound;
 
 use crate::directory::offset_checkpoint::CheckpointOffsets;
-use crate::env::erased::DynEnv;
-use crate::env::{Branches, Env};
 use crate::log::Log;
 use crate::log::read::ReadRequest;
 use crate::partition::fetch::read_bytes;
 use crate::partition::{Partition, Unavailable};
-use crate::types::Offset;
-use crate::types::bound::Bound;
 
 /// The log that is copied, at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,12 +3,13 @@
 use std::io;
 use std::sync::Arc;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::disk::Disk;
+use ottla_base::env::erased::DynEnv;
+use ottla_protocol::records::batch::Batch;
 use tokio::sync::OwnedRwLockReadGuard;
 
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::disk::Disk;
-use crate::env::erased::DynEnv;
 use crate::log::cleaner::CleanError;
 use crate::log::cleaner::replacement::SegmentReplacement;
 use crate::log::cleaner::rewrite::SegmentRewrite;
@@ -18,7 +19,6 @@ use crate::log::write_error::WriteError;
 use crate::partition::cleaning::RetentionPause;
 use crate::partition::corruption::Survey;
 use crate::partition::{Partition, State};
-use crate::protocol::records::batch::Batch;
 
 /// What a repair leaves free for the indexes, and for the writes of other partitions.
 const SPARE_BYTES: u64 = 1 << 20;

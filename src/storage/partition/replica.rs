@@ -13,16 +13,16 @@
 
 use std::time::Duration;
 
+use ottla_base::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset};
+use ottla_config::config::topic::TopicConfig;
+use ottla_metadata::topic::PartitionRegistration;
 use serde::{Deserialize, Serialize};
 
 use self::confirmation::{LastStop, LogTip, UnconfirmedLeader};
-use crate::config::topic::TopicConfig;
 use crate::log::epochs::LeaderEpochs;
-use crate::metadata::topic::PartitionRegistration;
 use crate::partition::follower::{Follower, ReplicaFetch, ReplicaFetchResult};
 use crate::partition::isr::IsrChange;
 use crate::partition::leader::{FollowerAck, FollowerState, Leader};
-use crate::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset};
 
 pub mod confirmation;
 

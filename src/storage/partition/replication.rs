@@ -7,11 +7,15 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::disk::File;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::bound::{Bound, Branch};
+use ottla_base::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset};
+use ottla_protocol::records::batch::Batch;
+
 use crate::directory::reserve::ReserveUse;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::disk::File;
-use crate::env::erased::DynEnv;
 use crate::log::append::AppendError;
 use crate::log::read::OffsetOutOfRange;
 use crate::log::truncate::{TruncateError, Truncation};
@@ -22,9 +26,6 @@ use crate::partition::replica::confirmation::{FollowerLog, LastStop, LogTip};
 use crate::partition::replica::{Effect, IsrProposal, IsrProposalResult};
 use crate::partition::waiters::WaiterId;
 use crate::partition::{Partition, State};
-use crate::protocol::records::batch::Batch;
-use crate::types::bound::{Bound, Branch};
-use crate::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset};
 
 /// The follower that sends a fetch.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -6,14 +6,15 @@
 use std::io;
 use std::sync::Arc;
 
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::metadata::topic::{LeaderRecoveryState, PartitionRegistration};
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::bound::Bound;
+use ottla_base::types::{Instant, LeaderEpoch, Offset};
+use ottla_metadata::topic::{LeaderRecoveryState, PartitionRegistration};
+
 use crate::partition::replica::LeadershipError;
 use crate::partition::replication::PendingTruncation;
 use crate::partition::{Partition, State};
-use crate::types::bound::Bound;
-use crate::types::{Instant, LeaderEpoch, Offset};
 
 impl State {
     /// To be called before the replica gets the registration.

@@ -9,22 +9,21 @@ use std::cmp::Ordering;
 use std::io;
 use std::sync::Arc;
 
+use ottla_base::env::Env;
+use ottla_base::env::disk::{Disk, File};
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::{Instant, LeaderEpoch, NodeId, Offset};
 use serde::{Deserialize, Serialize};
 
-use crate::env::Env;
-use crate::env::disk::{Disk, File};
-use crate::env::erased::DynEnv;
 use crate::log::deletion::SegmentDeletion;
 use crate::log::producer_state::ProducerStates;
-use crate::log::read::OffsetOutOfRange;
-use crate::log::read::ReadError;
+use crate::log::read::{OffsetOutOfRange, ReadError};
 use crate::log::write_error::WriteError;
 use crate::log::{LogConfig, producer_snapshot, retention};
 use crate::partition::fetch::{FetchError, FetchParams};
 use crate::partition::{Partition, State};
 use crate::remote::manifest::Manifest;
 use crate::remote::point::CutOffsets;
-use crate::types::{Instant, LeaderEpoch, NodeId, Offset};
 
 /// Only the partitions of a broker with a store have it.
 #[derive(Default, Serialize, Deserialize)]

@@ -7,9 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ottla_base::types::{Instant, LeaderEpoch, ProducerId, ProducerIdAndEpoch};
 use serde::{Deserialize, Serialize};
-
-use crate::types::{Instant, LeaderEpoch, ProducerId, ProducerIdAndEpoch};
 
 /// Refused batches that one partition remembers. Further producers begin at once, as in Kafka.
 const REFUSED_MAX: usize = 256;

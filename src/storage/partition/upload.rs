@@ -6,21 +6,21 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ottla_base::env::disk::File;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::{Branches, Env};
+use ottla_base::types::bound::{Bound, Work};
+use ottla_base::types::{LeaderEpoch, Offset};
+use ottla_config::config::topic::TopicConfig;
+use ottla_protocol::records::batch::{Batch, BatchHeader};
 
-use crate::config::topic::TopicConfig;
-use crate::env::disk::File;
-use crate::env::erased::DynEnv;
-use crate::env::{Branches, Env};
 use crate::log::epochs::LeaderEpochs;
 use crate::log::read::{FileSlice, ReadError, ReadRequest};
 use crate::log::retention::SegmentSummary;
 use crate::log::txn_index::AbortedTxn;
 use crate::partition::Partition;
 use crate::partition::fetch::FetchError;
-use crate::protocol::records::batch::{Batch, BatchHeader};
 use crate::remote::buffers::BlockBuffers;
-use crate::types::bound::{Bound, Work};
-use crate::types::{LeaderEpoch, Offset};
 
 /// The log on the disk at one moment.
 #[derive(Clone, Debug, Default)]

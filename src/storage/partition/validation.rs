@@ -5,13 +5,12 @@
 //! validated in `Env::offload`.
 
 use bytes::Bytes;
-
-use crate::config::topic::TopicConfig;
-use crate::config::value::{CompressionType, TimestampType};
-use crate::env::clock::Clock;
-use crate::protocol::records::batch::{self, Batch};
-use crate::protocol::records::compression::{Codec, Compression};
-use crate::protocol::records::validate::{
+use ottla_base::env::clock::Clock;
+use ottla_config::config::topic::TopicConfig;
+use ottla_config::config::value::{CompressionType, TimestampType};
+use ottla_protocol::records::batch::{self, Batch};
+use ottla_protocol::records::compression::{Codec, Compression};
+use ottla_protocol::records::validate::{
     Rules, ValidationError, codec_bytes, try_validate_inline, validate,
 };
 

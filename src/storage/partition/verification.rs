@@ -7,6 +7,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ottla_base::types::{LeaderEpoch, ProducerId, ProducerIdAndEpoch, VerificationGuard};
+use ottla_protocol::records::batch::BatchHeader;
 use serde::{Deserialize, Serialize};
 
 use crate::log::append::AppendError;
@@ -16,8 +18,6 @@ use crate::partition::fetch::FetchError;
 use crate::partition::produce::{AppendTerms, ProduceError};
 use crate::partition::replica::LeadershipError;
 use crate::partition::{Partition, State};
-use crate::protocol::records::batch::BatchHeader;
-use crate::types::{LeaderEpoch, ProducerId, ProducerIdAndEpoch, VerificationGuard};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Verifications {

@@ -2,10 +2,10 @@
 //!
 //! **Invariant.** The keys for a cluster's own store are never sent to another endpoint, or another kind of cloud.
 
-use crate::config::broker::BrokerConfig;
-use crate::config::layers::Layers;
-use crate::config::store::{CredentialSource, SecretKey, StoreEndpoint};
-use crate::env::store::{StoreCredentials, StoreOptions};
+use ottla_base::env::store::{StoreCredentials, StoreOptions};
+use ottla_config::config::broker::BrokerConfig;
+use ottla_config::config::layers::Layers;
+use ottla_config::config::store::{CredentialSource, SecretKey, StoreEndpoint};
 
 pub(super) struct StoreAccess {
     own_url: Option<String>,
@@ -111,8 +111,9 @@ fn scheme(url: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use ottla_config::config::store::StoreUrl;
+
     use super::*;
-    use crate::config::store::StoreUrl;
 
     #[test]
     fn a_source_inherits_keys_only_within_one_kind_of_cloud() {

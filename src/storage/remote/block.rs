@@ -3,14 +3,14 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use ottla_base::types::Offset;
+use ottla_base::types::bound::Bound;
+use ottla_protocol::records;
+use ottla_protocol::records::batch::{Batch, BatchHeader};
 use serde::{Deserialize, Serialize};
 
 use super::format::{ObjectError, ObjectId, Stored, object_header};
 use crate::log::txn_index::AbortedTxn;
-use crate::protocol::records;
-use crate::protocol::records::batch::{Batch, BatchHeader};
-use crate::types::Offset;
-use crate::types::bound::Bound;
 
 pub const BLOCK_BYTES: u32 = Bound::BlockBytes.in_production() as u32;
 pub(super) const RECORDS_KIND: u8 = b'r';

@@ -6,6 +6,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::store::{
+    ListedPage, ObjectVersion, PutCondition, Store, StoreCall, StoreError, StoreOptions,
+};
+use ottla_base::metrics::Counter;
+use ottla_base::types::bound::Bound;
+use ottla_config::config::broker::BrokerConfig;
+use ottla_config::config::layers::Layers;
 use tokio::sync::OnceCell;
 
 use super::access::StoreAccess;
@@ -13,16 +23,6 @@ use super::block::{Extent, RemoteBlock, RemoteIndex};
 use super::format::{ObjectError, ObjectId, Stored};
 use super::link::{Link, SLOW_PATIENCE};
 use super::writer::OBJECT_BYTES;
-use crate::config::broker::BrokerConfig;
-use crate::config::layers::Layers;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
-use crate::env::store::{
-    ListedPage, ObjectVersion, PutCondition, Store, StoreCall, StoreError, StoreOptions,
-};
-use crate::metrics::Counter;
-use crate::types::bound::Bound;
 
 /// So many reads with the same wrong bytes show that an object is corrupt.
 const READS_MAX: usize = 3;

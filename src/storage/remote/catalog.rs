@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
+use ottla_base::env::store::ObjectVersion;
+use ottla_base::types::cold::{ColdCollect, ColdSort};
 use serde::{Deserialize, Serialize};
 
 use super::bucket::{Bucket, RemoteError, split_damage};
 use super::format::{ObjectId, PACKS, POINTS, Stored, point_key};
 use super::identity::{IDENTITY_KEY, StoreIdentity};
 use super::point::{PointId, RestorePoint};
-use crate::env::store::ObjectVersion;
 use crate::log::parallel::try_each;
-use crate::types::cold::{ColdCollect, ColdSort};
 
 pub const CATALOG_KEY: &str = "backup";
 /// After so many absent points in a row, a listing is cheaper than more tries.
@@ -428,12 +428,12 @@ impl Bucket {
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::env::erased::DynEnv;
+    use ottla_base::env::store::PutCondition;
+    use ottla_config::config::broker::BrokerConfig;
     use ottla_os::TokioEnv;
 
     use super::*;
-    use crate::config::broker::BrokerConfig;
-    use crate::env::erased::DynEnv;
-    use crate::env::store::PutCondition;
 
     fn bucket_in(dir: &tempfile::TempDir) -> Bucket {
         let env = DynEnv::new(TokioEnv::new(tokio::runtime::Handle::current()));

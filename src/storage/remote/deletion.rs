@@ -7,14 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ottla_base::types::Instant;
+use ottla_base::types::cold::ColdCollect;
 use serde::{Deserialize, Serialize};
 
 use super::format::ObjectId;
 use super::manifest::{Manifest, RemoteSegment};
 use super::pages::PageRef;
 use super::point::{PointId, RestorePoint};
-use crate::types::Instant;
-use crate::types::cold::ColdCollect;
 
 /// What is in the store for no known reason, and when it may go. No wall clock can shorten that.
 #[derive(Clone, Debug, Default)]

@@ -7,11 +7,10 @@ use std::fmt;
 use std::io::Read;
 
 use bytes::Bytes;
+use ottla_base::types::TopicIdPartition;
+use ottla_protocol::records;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
-
-use crate::protocol::records;
-use crate::types::TopicIdPartition;
 
 pub(super) const FIRST_FORMAT: u16 = 1;
 pub const TOPICS: &str = "topics";

@@ -6,13 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ottla_base::env::store::{ObjectVersion, PutCondition, StoreError};
+use ottla_base::types::{IncarnationId, LeaderEpoch, Offset, TopicId, TopicIdPartition};
 use serde::{Deserialize, Serialize};
 use siphasher::sip128::SipHasher;
 
 use super::bucket::{Bucket, RemoteCause, RemoteError};
 use super::format::{Stored, object_header};
-use crate::env::store::{ObjectVersion, PutCondition, StoreError};
-use crate::types::{IncarnationId, LeaderEpoch, Offset, TopicId, TopicIdPartition};
 
 pub const IDENTITY_KEY: &str = "cluster";
 const PROBE_KEY: &str = "probe";

@@ -6,6 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use bytes::Bytes;
+use ottla_base::env::store::{PutCondition, StoreError};
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{Offset, TopicId, TopicIdPartition};
 
 use super::block::RemoteIndex;
 use super::bucket::{Bucket, RemoteError, split_damage};
@@ -17,10 +20,7 @@ use super::page_reader::OpenedManifest;
 use super::point::{RestorePoint, StoredMetadata};
 use super::point_reader::StoredLog;
 use super::thinning::blocks_by_pack;
-use crate::env::store::{PutCondition, StoreError};
 use crate::log::parallel::try_each;
-use crate::types::cold::ColdCollect;
-use crate::types::{Offset, TopicId, TopicIdPartition};
 
 /// What the store has of a partition. An empty folder counts like none.
 #[derive(PartialEq, Eq)]

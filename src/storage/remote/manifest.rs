@@ -9,14 +9,14 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use ottla_base::types::{LeaderEpoch, Offset};
+use ottla_protocol::records::batch::BatchHeader;
 use serde::{Deserialize, Serialize};
 
 use super::block::Extent;
 use super::format::{FIRST_FORMAT, ObjectId, Stored, append_encoded};
 use super::pages::PageRef;
 use crate::log::epochs::{EpochEntry, LeaderEpochs};
-use crate::protocol::records::batch::BatchHeader;
-use crate::types::{LeaderEpoch, Offset};
 
 /// The references to its pages follow the manifest. A release without pages must refuse it, or it would delete their segments.
 const PAGED_FORMAT: u16 = 2;

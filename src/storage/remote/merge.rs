@@ -8,10 +8,11 @@
 
 use std::collections::BTreeSet;
 
+use ottla_base::types::cold::ColdCollect;
+
 use super::block::{BLOCK_BYTES, Extent};
 use super::manifest::{Manifest, RemoteSegment};
 use super::writer::OBJECT_BYTES;
-use crate::types::cold::ColdCollect;
 
 const SOURCES_MAX: usize = 256;
 /// A segment expires with its newest record. This is the default of `segment.ms`.

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use ottla_base::types::TopicIdPartition;
+
 use super::bucket::{Bucket, RemoteError};
 use super::format::{ObjectError, ObjectId, folder_of, manifest_key};
 use super::manifest::{Manifest, RemoteSegment};
 use super::pages::{Page, PageRef};
 use super::point::PartitionPoint;
 use crate::log::parallel::try_each;
-use crate::types::TopicIdPartition;
 
 /// A manifest at the same revision, with the contents of some pages in place of their references.
 pub struct OpenedManifest {

@@ -9,12 +9,12 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use ottla_base::types::cold::ColdSort;
 use serde::{Deserialize, Serialize};
 
 use super::format::{ObjectId, Stored};
 use super::manifest::{Manifest, RetiredSegment};
 use super::point::PartitionPoint;
-use crate::types::cold::ColdSort;
 
 /// A page of a higher level has so many references.
 const FANOUT: usize = 4;

@@ -9,19 +9,19 @@ use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{LeaderEpoch, Offset, TopicIdPartition};
+use ottla_config::config::lifetimes::Lifetimes;
+use ottla_metadata::image::{MetadataImage, Provenance};
+use ottla_metadata::image_writer;
+use ottla_metadata::record::{self, MetadataVersion};
+use ottla_metadata::replay::Replay;
 use serde::{Deserialize, Serialize};
 
 use super::block::RemoteBlock;
 use super::format::{ObjectId, Stored, appended_field};
 use super::manifest::{Manifest, RemoteSegment};
-use crate::config::lifetimes::Lifetimes;
 use crate::log::epochs::LeaderEpochs;
-use crate::metadata::image::{MetadataImage, Provenance};
-use crate::metadata::image_writer;
-use crate::metadata::record::{self, MetadataVersion};
-use crate::metadata::replay::Replay;
-use crate::types::cold::ColdCollect;
-use crate::types::{LeaderEpoch, Offset, TopicIdPartition};
 
 /// A point relies on at most so many earlier ones. That bounds what a restore reads.
 pub const REACH_MAX: u64 = 360;

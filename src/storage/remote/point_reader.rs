@@ -5,6 +5,13 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use ottla_base::env::Branches;
+use ottla_base::types::bound::Bound;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{LeaderEpoch, Offset, TopicIdPartition};
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions};
 use tokio::sync::OnceCell;
 
 use super::block::{Extent, RemoteBlock, runs_of};
@@ -12,14 +19,7 @@ use super::bucket::{Bucket, RemoteError, split_damage};
 use super::format::{ObjectError, ObjectId, PACKS, folder_of, point_key};
 use super::manifest::RemoteSegment;
 use super::point::{CutOffsets, RestorePoint, StoredMetadata};
-use crate::env::Branches;
 use crate::log::parallel::try_each;
-use crate::metadata::image::MetadataImage;
-use crate::protocol::records::batch::Batch;
-use crate::protocol::records::build::{BatchBuilder, BatchOptions};
-use crate::types::bound::Bound;
-use crate::types::cold::ColdCollect;
-use crate::types::{LeaderEpoch, Offset, TopicIdPartition};
 
 const POINTS_AT_ONCE: usize = 16;
 const SMALL_READ_BYTES: u32 = 256 << 10;

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeSet, BinaryHeap};
 
+use ottla_base::types::Offset;
+use ottla_base::types::cold::{ColdCollect, ColdSort};
+
 use super::manifest::{Manifest, RemoteSegment, RetiredSegment};
-use crate::types::Offset;
-use crate::types::cold::{ColdCollect, ColdSort};
 
 /// As `compacted_to`: nothing is known of the log but its segments.
 const UNKNOWN: Offset = Offset(i64::MAX);

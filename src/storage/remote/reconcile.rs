@@ -5,9 +5,10 @@
 
 use std::ops::Range;
 
+use ottla_base::types::{LeaderEpoch, Offset};
+
 use super::manifest::Manifest;
 use crate::log::epochs::LeaderEpochs;
-use crate::types::{LeaderEpoch, Offset};
 
 #[derive(Clone, Debug)]
 pub struct LeaderLog<'a> {

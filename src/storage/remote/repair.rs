@@ -4,6 +4,11 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::store::ObjectVersion;
+use ottla_base::types::{Offset, TopicIdPartition};
+
 use super::block::{Extent, MergedFooter, RemoteIndex, ScannedObject, SegmentFooter};
 use super::bucket::{Bucket, Inspected, RemoteError, split_damage};
 use super::catalog::{CATALOG_KEY, Catalog};
@@ -11,11 +16,7 @@ use super::format::{ObjectError, ObjectId, Stored, folder_of, manifest_key};
 use super::identity::BROKERS;
 use super::manifest::{Manifest, RemoteSegment};
 use super::point::RestorePoint;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::store::ObjectVersion;
 use crate::log::parallel::try_each;
-use crate::types::{Offset, TopicIdPartition};
 
 /// A manifest that is to replace a lost, corrupt or outdated one.
 pub struct ManifestRepair {

@@ -5,9 +5,10 @@
 
 use std::collections::BTreeSet;
 
+use ottla_base::types::{Offset, TopicId};
+
 use super::bucket::{RemoteError, split_damage};
 use super::point_reader::{Hole, PointReader, StoredLog};
-use crate::types::{Offset, TopicId};
 
 impl PointReader {
     /// The logs of one topic. Only with `skips_damaged` do they have holes. Without it, a missing

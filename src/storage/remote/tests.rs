@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ottla_base::types::{Instant, LeaderEpoch, Offset};
 use proptest::prelude::{any, proptest};
 
 use super::block::{Extent, RemoteBlock, RemoteIndex, SegmentFooter};
@@ -15,7 +16,6 @@ use super::pages::{Page, PageRef};
 use super::point::{CutOffsets, PartitionPoint};
 use super::reconcile::{LeaderLog, Reconciled, reconcile};
 use crate::log::epochs::{EpochEntry, LeaderEpochs};
-use crate::types::{Instant, LeaderEpoch, Offset};
 
 /// The next revision, with ten more records of ten bytes. Their time is their end.
 fn grown(manifest: &Manifest, epoch: i32) -> Manifest {

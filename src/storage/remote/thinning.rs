@@ -15,6 +15,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ottla_base::env::Branches;
+use ottla_base::env::store::ObjectVersion;
+use ottla_base::types::bound::Bound;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{Offset, TopicIdPartition};
+use ottla_protocol::records::batch::Batch;
 use tokio::sync::Semaphore;
 
 use super::block::RemoteBlock;
@@ -23,13 +29,7 @@ use super::catalog::Catalog;
 use super::format::{ObjectError, ObjectId, PACKS, point_key};
 use super::point::{REACH_MAX, RestorePoint};
 use super::writer::ObjectWriter;
-use crate::env::Branches;
-use crate::env::store::ObjectVersion;
 use crate::log::parallel::try_each;
-use crate::protocol::records::batch::Batch;
-use crate::types::bound::Bound;
-use crate::types::cold::ColdCollect;
-use crate::types::{Offset, TopicIdPartition};
 
 type PackBlocks = Vec<(TopicIdPartition, RemoteBlock)>;
 
@@ -290,18 +290,18 @@ fn end_of(blocks: &[(TopicIdPartition, RemoteBlock)]) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::env::erased::DynEnv;
+    use ottla_base::env::store::PutCondition;
+    use ottla_base::types::TopicId;
+    use ottla_config::config::broker::BrokerConfig;
+    use ottla_metadata::image::MetadataImage;
     use ottla_os::TokioEnv;
 
     use super::*;
-    use crate::config::broker::BrokerConfig;
-    use crate::env::erased::DynEnv;
-    use crate::env::store::PutCondition;
-    use crate::metadata::image::MetadataImage;
     use crate::remote::block::Extent;
     use crate::remote::format::Stored;
     use crate::remote::point::{CutOffsets, PartitionPoint, PointId, StoredMetadata};
     use crate::remote::point_reader::PointReader;
-    use crate::types::TopicId;
 
     const ID: TopicIdPartition = (TopicId::METADATA, 0);
 

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use ottla_base::types::{Offset, ProducerId, ProducerIdAndEpoch};
+use ottla_protocol::records::batch::BatchHeader;
+
 use crate::log::producer_state::ProducerStates;
 use crate::log::txn_index;
-use crate::protocol::records::batch::BatchHeader;
 use crate::remote::bucket::RemoteError;
 use crate::remote::format::folder_of;
 use crate::remote::point_reader::{PointReader, StoredLog};
-use crate::types::{Offset, ProducerId, ProducerIdAndEpoch};
 
 /// The first offset of each transaction that is not committed, by its producer and its last offset.
 pub struct UncommittedBatches(BTreeMap<(ProducerId, Offset), Offset>);

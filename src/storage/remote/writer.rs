@@ -5,15 +5,15 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ottla_base::env::store::{PutCondition, StoreError};
+use ottla_base::env::{Branches, Env};
+use ottla_base::types::bound::Bound;
+use ottla_protocol::records::batch::Batch;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::block::{Extent, RECORDS_KIND, RemoteBlock};
 use super::bucket::{Bucket, RemoteError};
 use super::format::{ObjectId, object_header};
-use crate::env::store::{PutCondition, StoreError};
-use crate::env::{Branches, Env};
-use crate::protocol::records::batch::Batch;
-use crate::types::bound::Bound;
 
 pub const OBJECT_BYTES: u32 = Bound::ObjectBytes.in_production() as u32;
 

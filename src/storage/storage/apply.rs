@@ -7,11 +7,12 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use ottla_metadata::delta::MetadataDelta;
+use ottla_metadata::image::{ConfigResource, MetadataImage};
+use ottla_metadata::topic::PartitionRegistration;
+
 use crate::directory::LogDirectory;
 use crate::directory::startup::LocatedLogs;
-use crate::metadata::delta::MetadataDelta;
-use crate::metadata::image::{ConfigResource, MetadataImage};
-use crate::metadata::topic::PartitionRegistration;
 use crate::partition::{Partition, Unavailable};
 use crate::storage::open::LogsToOpen;
 use crate::storage::replicas::HostedPartition;

@@ -12,7 +12,11 @@
 use std::io;
 use std::sync::Arc;
 
+use ottla_base::env::disk::Disk;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::{Branches, Env};
 use ottla_base::error;
+use ottla_base::types::bound::Bound;
 
 use crate::directory::LogDirectory;
 use crate::directory::disk_errors::Remedy;
@@ -21,14 +25,10 @@ use crate::directory::flusher::Flushable;
 use crate::directory::name::TopicPartition;
 use crate::directory::offset_checkpoint::{OffsetCheckpoint, Offsets};
 use crate::directory::reserve::ReserveUse;
-use crate::env::disk::Disk;
-use crate::env::erased::DynEnv;
-use crate::env::{Branches, Env};
 use crate::log::checkpoint::{self, Pace};
 use crate::log::write_error::WriteError;
 use crate::partition::Partition;
 use crate::storage::Storage;
-use crate::types::bound::Bound;
 
 /// So many logs share the commits of a gentle checkpoint. Each keeps a few descriptors meanwhile.
 const GENTLE_LOGS_MAX: usize = 128;

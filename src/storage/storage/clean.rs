@@ -18,13 +18,17 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
+use ottla_base::env::clock::Clock;
+use ottla_base::env::{Branches, Env};
+use ottla_base::types::bound::{Bound, Work};
+use ottla_base::types::cold::ColdSort;
+use ottla_base::types::retry_warning::RetryWarning;
+use ottla_base::types::{Instant, TopicIdPartition};
 use ottla_base::{debug, error, warn};
+use ottla_config::config::broker::BrokerConfig;
 
-use crate::config::broker::BrokerConfig;
 use crate::directory::LogDirectory;
 use crate::directory::disk_errors::Remedy;
-use crate::env::clock::Clock;
-use crate::env::{Branches, Env};
 use crate::log::cleaner::{CleanError, CleanerOptions};
 use crate::log::read::ReadError;
 use crate::log::write_error::{WriteError, is_out_of_resources};
@@ -33,10 +37,6 @@ use crate::partition::cleaning::DirtyLog;
 use crate::storage::Storage;
 use crate::storage::checkpoint::CheckpointOutcome;
 use crate::storage::replicas::HostedPartition;
-use crate::types::bound::{Bound, Work};
-use crate::types::cold::ColdSort;
-use crate::types::retry_warning::RetryWarning;
-use crate::types::{Instant, TopicIdPartition};
 
 /// So many failures in a row are a warning, and then each time that their number has doubled.
 const FAILURES_PER_WARNING: u32 = 3;

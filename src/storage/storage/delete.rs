@@ -11,27 +11,27 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use ottla_base::env::clock::Clock;
+use ottla_base::env::disk::Disk;
+use ottla_base::env::{Env, probe};
+use ottla_base::types::bound::Bound;
+use ottla_base::types::{DirectoryId, TopicId, TopicIdPartition};
 use ottla_base::{error, warn};
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::topic::Topic;
 
 use crate::directory::LogDirectory;
 use crate::directory::disk_errors::DISK_FULL_RETRY_INTERVAL;
 use crate::directory::flusher::Flushable;
 use crate::directory::name::{LogState, TopicPartition};
 use crate::directory::removal_delay::RemovalDelay;
-use crate::env::clock::Clock;
-use crate::env::disk::Disk;
-use crate::env::{Env, probe};
 use crate::log::deleted_files::free_space_of_log;
 use crate::log::write_error::WriteError;
-use crate::metadata::image::MetadataImage;
-use crate::metadata::topic::Topic;
 use crate::partition::{Partition, Unavailable};
 use crate::storage::checkpoint::CheckpointOutcome;
 use crate::storage::replicas::HostedPartition;
 use crate::storage::state::{ReplicaEvent, UndeletedLog};
 use crate::storage::{Change, Storage};
-use crate::types::bound::Bound;
-use crate::types::{DirectoryId, TopicId, TopicIdPartition};
 
 /// This is room for the checkpoints of a directory with very many logs, and for its reserve.
 const FREED_BYTES_PER_ATTEMPT: u64 = 64 << 20;

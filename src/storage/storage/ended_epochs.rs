@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-
-use crate::metadata::image::MetadataImage;
-use crate::types::{LeaderEpoch, TopicIdPartition};
+use ottla_base::types::{LeaderEpoch, TopicIdPartition};
+use ottla_metadata::image::MetadataImage;
 
 type Epochs = BTreeMap<TopicIdPartition, LeaderEpoch>;
 

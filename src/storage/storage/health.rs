@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::disk::{Disk, Space};
 use ottla_base::{info, warn};
 
 use crate::directory::LogDirectory;
 use crate::directory::delays::DelayFilter;
 use crate::directory::health::{HANGING, Health, HealthTracker, SLOW};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::disk::{Disk, Space};
 use crate::storage::{Change, Storage};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);

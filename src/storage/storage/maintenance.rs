@@ -7,19 +7,19 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::env::clock::Clock;
+use ottla_base::env::{Branches, Env};
+use ottla_base::types::bound::Bound;
+use ottla_base::types::retry_warning::RetryWarning;
 use ottla_base::{debug, error, warn};
 
 use crate::directory::LogDirectory;
 use crate::directory::disk_errors::DISK_FULL_RETRY_INTERVAL;
-use crate::env::clock::Clock;
-use crate::env::{Branches, Env};
 use crate::log::write_error::{WriteError, is_disk_full};
 use crate::partition::Partition;
 use crate::storage::checkpoint::CheckpointOutcome;
 use crate::storage::replicas::HostedPartition;
 use crate::storage::{Change, Storage};
-use crate::types::bound::Bound;
-use crate::types::retry_warning::RetryWarning;
 
 const CHECKPOINT_TICK: Duration = Duration::from_secs(1);
 

@@ -15,23 +15,26 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
+use ottla_base::env::clock::Clock;
+use ottla_base::env::counter::Counter;
+use ottla_base::env::disk::Disk;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::{Branches, Env, probe};
+use ottla_base::types::bound::Bound;
+use ottla_base::types::retry_warning::RetryWarning;
+use ottla_base::types::{Offset, TopicIdPartition};
 use ottla_base::{error, warn};
+use ottla_config::config::topic::TopicConfig;
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::topic::{self, Topic};
 use tokio::sync::mpsc;
 
-use crate::config::topic::TopicConfig;
 use crate::directory::LogDirectory;
 use crate::directory::name::TopicPartition;
 use crate::directory::startup::{LocatedLog, LocatedLogs, take_log};
-use crate::env::clock::Clock;
-use crate::env::counter::Counter;
-use crate::env::disk::Disk;
-use crate::env::erased::DynEnv;
-use crate::env::{Branches, Env, probe};
 use crate::log::Log;
 use crate::log::recovery::{CheckpointState, KnownState, OpenError, RecoveredLog};
 use crate::log::write_error::{WriteError, is_out_of_resources};
-use crate::metadata::image::MetadataImage;
-use crate::metadata::topic::{self, Topic};
 use crate::partition::Partition;
 use crate::partition::maintenance::log_config;
 use crate::partition::replica::confirmation::LastStop;
@@ -40,9 +43,6 @@ use crate::storage::replicas::HostedPartition;
 use crate::storage::state::ReplicaEvent;
 use crate::storage::topic_configs::TopicConfigs;
 use crate::storage::{Change, Storage};
-use crate::types::bound::Bound;
-use crate::types::retry_warning::RetryWarning;
-use crate::types::{Offset, TopicIdPartition};
 
 /// One partition to open.
 #[derive(Clone)]

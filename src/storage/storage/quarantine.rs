@@ -11,24 +11,24 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, MutexGuard};
 
+use ottla_base::env::disk::Disk;
+use ottla_base::env::{Env, probe};
+use ottla_base::types::TopicIdPartition;
+use ottla_base::types::cold::ColdCollect;
 use ottla_base::{error, info, warn};
+use ottla_metadata::image::MetadataImage;
 
 use crate::directory::LogDirectory;
 use crate::directory::files::read_text;
 use crate::directory::name::{LogState, TopicPartition};
 use crate::directory::removal_delay::RemovalDelay;
 use crate::directory::startup::LocatedLogs;
-use crate::env::disk::Disk;
-use crate::env::{Env, probe};
 use crate::log::partition_metadata::{self, PARTITION_METADATA_FILE};
 use crate::log::recovery::OpenError;
-use crate::metadata::image::MetadataImage;
 use crate::storage::Storage;
 use crate::storage::checkpoint::CheckpointOutcome;
 use crate::storage::open::LogToOpen;
 use crate::storage::state::ReplicaEvent;
-use crate::types::TopicIdPartition;
-use crate::types::cold::ColdCollect;
 
 /// A log that a start has renamed, because it is no replica of this node.
 pub struct StrayLog {

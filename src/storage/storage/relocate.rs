@@ -17,29 +17,29 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::disk::Disk;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::{Branches, Env};
+use ottla_base::types::bound::{Bound, Work};
+use ottla_base::types::retry_warning::RetryWarning;
+use ottla_base::types::{LeaderEpoch, Offset, TopicIdPartition, Uuid};
 use ottla_base::{info, warn};
+use ottla_protocol::records::batch::{Batch, BatchError};
 
 use crate::directory::LogDirectory;
 use crate::directory::name::{LogState, TopicPartition};
 use crate::directory::removal_delay::RemovalDelay;
-use crate::env::clock::Clock;
-use crate::env::disk::Disk;
-use crate::env::erased::DynEnv;
-use crate::env::{Branches, Env};
 use crate::log::Log;
 use crate::log::append::AppendError;
 use crate::log::recovery::{CheckpointState, OpenError};
 use crate::partition::Partition;
 use crate::partition::maintenance::log_config;
 use crate::partition::relocation::CopySource;
-use crate::protocol::records::batch::{Batch, BatchError};
 use crate::storage::checkpoint::CheckpointOutcome;
 use crate::storage::replicas::HostedPartition;
 use crate::storage::state::ReplicaEvent;
 use crate::storage::{Change, Storage};
-use crate::types::bound::{Bound, Work};
-use crate::types::retry_warning::RetryWarning;
-use crate::types::{LeaderEpoch, Offset, TopicIdPartition, Uuid};
 
 mod producers;
 

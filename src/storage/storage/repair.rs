@@ -9,7 +9,8 @@
 //!
 //! The copy of a whole log takes each step for all its segments, and the oldest completes step 3.
 
-use crate::env::Env;
+use ottla_base::env::Env;
+
 use crate::log::patch::Fit;
 use crate::partition::recopy::PartitionRecopy;
 use crate::partition::repair::{RepairError, SegmentRepair};

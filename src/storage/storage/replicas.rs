@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use ottla_base::types::partition_map::PartitionMap;
+use ottla_base::types::{DirectoryId, TopicId, TopicIdPartition};
 use tokio::sync::Notify;
 
 use crate::directory::LogDirectory;
@@ -12,8 +14,6 @@ use crate::partition::changes::ChangedPartitions;
 use crate::storage::open::LogToOpen;
 use crate::storage::relocate::LogMove;
 use crate::storage::state::{ReplicaEvent, ReplicaState, UndeletedLog};
-use crate::types::partition_map::PartitionMap;
-use crate::types::{DirectoryId, TopicId, TopicIdPartition};
 
 type State = ReplicaState<Arc<Partition>, Box<LogToOpen>, Arc<LogMove>>;
 type Event = ReplicaEvent<Arc<Partition>, Box<LogToOpen>, Arc<LogMove>>;

@@ -11,6 +11,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use ottla_base::env::clock::Clock;
+use ottla_base::env::disk::Disk;
+use ottla_base::env::{Env, Task};
+use ottla_base::types::{BrokerEpoch, Offset};
 use ottla_base::{error, warn};
 use tokio::sync::OwnedRwLockWriteGuard;
 
@@ -19,14 +23,10 @@ use crate::directory::error::DirectoryError;
 use crate::directory::health::HANGING;
 use crate::directory::journal::lockout;
 use crate::directory::reserve::ReserveUse;
-use crate::env::clock::Clock;
-use crate::env::disk::Disk;
-use crate::env::{Env, Task};
 use crate::partition::replica::confirmation::LastStop;
 use crate::storage::Storage;
 use crate::storage::checkpoint::CheckpointOutcome;
 use crate::storage::open::LogToOpen;
-use crate::types::{BrokerEpoch, Offset};
 
 const HANG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -3,8 +3,9 @@
 //! A replica without a state has no files there. `P` is the open partition, `L` what it takes to open the log,
 //! and `M` a move to another directory.
 
+use ottla_base::types::Instant;
+
 use crate::directory::name::{LogState, TopicPartition};
-use crate::types::Instant;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ReplicaState<P, L, M> {

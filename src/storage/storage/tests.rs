@@ -5,15 +5,15 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::Offset;
+use ottla_protocol::records::batch::Batch;
 use ottla_testkit::memory::{Call, MemoryDisk, MemoryEnv};
 
 use self::node::{Node, run};
 use super::*;
 use crate::directory::reserve::ReserveUse;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::protocol::records::batch::Batch;
-use crate::types::Offset;
 
 mod from_kafka;
 mod journal;

@@ -2,8 +2,8 @@
 
 use std::sync::{Mutex, MutexGuard};
 
-use crate::types::Instant;
-use crate::types::rate_limit::RateLimit;
+use ottla_base::types::Instant;
+use ottla_base::types::rate_limit::RateLimit;
 
 #[derive(Default)]
 pub struct ReplicationThrottle(Mutex<RateLimit>);

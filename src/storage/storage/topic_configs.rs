@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::config::settings::Settings;
-use crate::config::topic::TopicConfig;
-use crate::metadata::image::MetadataImage;
+use ottla_config::config::settings::Settings;
+use ottla_config::config::topic::TopicConfig;
+use ottla_metadata::image::MetadataImage;
 
 /// The options of the topics of one image: looked up once for all partitions of a topic.
 pub(super) struct TopicConfigs<'a> {

@@ -12,12 +12,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::{LeaderEpoch, Offset};
 use ottla_base::{info, warn};
 
 use crate::directory::LogDirectory;
 use crate::directory::disk_errors::Remedy;
-use crate::env::Env;
-use crate::env::clock::Clock;
 use crate::log::read::ReadError;
 use crate::log::truncate::TruncateError;
 use crate::log::write_error::WriteError;
@@ -26,7 +27,6 @@ use crate::partition::follower::ReplicaFetch;
 use crate::partition::replication::ReplicaTruncation;
 use crate::storage::Storage;
 use crate::storage::checkpoint::CheckpointOutcome;
-use crate::types::{LeaderEpoch, Offset};
 
 /// The pause when the log has changed during an attempt.
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);

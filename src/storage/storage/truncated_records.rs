@@ -4,19 +4,19 @@
 use std::io::{self, IoSlice};
 use std::path::Path;
 
+use ottla_base::env::Env;
+use ottla_base::env::disk::{Disk, File, Open};
+use ottla_base::env::erased::DynEnv;
 use ottla_base::error;
+use ottla_base::types::Offset;
+use ottla_protocol::records::batch::Batch;
 
 use crate::directory::LogDirectory;
 use crate::directory::name::{LogState, TopicPartition};
 use crate::directory::removal_delay::RemovalDelay;
-use crate::env::Env;
-use crate::env::disk::{Disk, File, Open};
-use crate::env::erased::DynEnv;
 use crate::partition::Partition;
 use crate::partition::replication::ReplicaTruncation;
-use crate::protocol::records::batch::Batch;
 use crate::storage::Storage;
-use crate::types::Offset;
 
 impl Storage {
     /// To be called before the truncation. It goes ahead without a copy if none can be made: replication must not

@@ -6,10 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
+use ottla_base::env::clock::Clock;
+use ottla_base::types::Instant;
 use ottla_os::clock::TokioClock;
-
-use crate::env::clock::Clock;
-use crate::types::Instant;
 
 #[derive(Clone)]
 pub enum MemoryClock {

@@ -3,10 +3,11 @@
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
 
+use ottla_base::env::{Env, Task};
+
 use super::clock::MemoryClock;
 use super::net::MemoryNet;
 use super::{MemoryDisk, MemoryEnv, MemoryTask, Runtime};
-use crate::env::{Env, Task};
 
 impl Task for MemoryTask {
     fn abort(&self) {

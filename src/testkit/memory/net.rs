@@ -9,10 +9,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
 use bytes::{Buf, BytesMut};
+use ottla_base::env::net::{Conn, Listener, Net};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
-
-use crate::env::net::{Conn, Listener, Net};
 
 /// On its way in one direction, as in a socket's buffers.
 pub const PIPE_BYTES: usize = 256 << 10;

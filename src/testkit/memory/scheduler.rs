@@ -10,8 +10,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
+use ottla_base::env::Task;
+
 use super::clock::ManualClock;
-use crate::env::Task;
 
 /// Each poll takes this long, so that time also passes for a loop that never sleeps.
 const POLL_TIME: Duration = Duration::from_micros(50);

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
+use ottla_admin::Admin;
 use ottla_admin::health::Health;
 use ottla_admin::health::stop::Stop;
 use ottla_admin::health::trouble::Trouble;
 use ottla_admin::survey::Survey;
 use ottla_admin::words::joined;
-use ottla_admin::{self as admin, Admin};
 use ottla_config::config::unit::duration;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
@@ -147,7 +147,7 @@ fn obstacle(health: &Health) -> Option<&Trouble> {
     health.troubles.iter().find(|trouble| trouble.kind.holds_up_restarts())
 }
 
-async fn examine(admin: &Admin, stop: Option<&Stop>) -> Result<Health, admin::Error> {
+async fn examine(admin: &Admin, stop: Option<&Stop>) -> Result<Health, ottla_admin::Error> {
     let mut survey = Survey::take(admin).await?;
     // A cluster without a quorum, such as one with ZooKeeper, can be checked all the same.
     if let Some(error) = survey.undisclosed.take_if(|error| !error.is_unsupported()) {

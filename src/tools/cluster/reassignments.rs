@@ -4,13 +4,13 @@ use std::path::PathBuf;
 
 use clap::Args;
 use indicatif::ProgressBar;
+use ottla_admin::Admin;
 use ottla_admin::reassignment::layout::Layout;
 use ottla_admin::reassignment::load::{self, BrokerLoad};
 use ottla_admin::reassignment::running::Running;
 use ottla_admin::reassignment::throttle::{self, Rates};
 use ottla_admin::reassignment::{self, Move, Plan, Progress, Report};
 use ottla_admin::words::plural;
-use ottla_admin::{self as admin, Admin};
 use ottla_config::config::unit::Unit;
 use serde::Serialize;
 
@@ -175,7 +175,7 @@ impl Arguments {
         admin: &Admin,
         running: &Running,
         report: &mut Report,
-    ) -> Result<(), admin::Error> {
+    ) -> Result<(), ottla_admin::Error> {
         throttle::set(admin, &[], Rates::of(&running.changes, self.throttle), report).await?;
 
         if self.cancel {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser};
-use ottla_admin::{self as admin, Admin, cluster};
+use ottla_admin::{Admin, cluster};
 use ottla_base::types::NodeId;
 use ottla_base::types::address::format_address;
 use ottla_base::types::cold::ColdCollect;
@@ -260,7 +260,7 @@ pub async fn change<R: Request>(
 /// takes a second to start.
 pub async fn wait_until_shown(
     admin: &Admin,
-    shows_change: impl AsyncFn(&Admin) -> Result<bool, admin::Error>,
+    shows_change: impl AsyncFn(&Admin) -> Result<bool, ottla_admin::Error>,
 ) {
     let all = async {
         for node in cluster::active_ids(admin).await.unwrap_or_default() {

@@ -1,6 +1,5 @@
 //! How a tool fails. An error of a broker names Java's exception, because scripts search for that name.
 
-use ottla_admin as admin;
 use ottla_client::client::CallError;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::wire::Text;
@@ -57,11 +56,13 @@ impl From<CallError> for Error {
     }
 }
 
-impl From<admin::Error> for Error {
-    fn from(error: admin::Error) -> Error {
+impl From<ottla_admin::Error> for Error {
+    fn from(error: ottla_admin::Error) -> Error {
         match error {
-            admin::Error::Call { source, .. } => source.into(),
-            admin::Error::Refused { code, message } => Error::refused(code, message.as_deref()),
+            ottla_admin::Error::Call { source, .. } => source.into(),
+            ottla_admin::Error::Refused { code, message } => {
+                Error::refused(code, message.as_deref())
+            }
             other => Error::Other(other.to_string()),
         }
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::{ArgGroup, ArgMatches, Args};
 use ottla_admin::groups::description::Group;
 use ottla_admin::groups::{self, Kind, Listed, progress};
-use ottla_admin::{self as admin, Admin, cluster};
+use ottla_admin::{Admin, cluster};
 use ottla_base::types::cold::ColdCollect;
 use ottla_protocol::error::ErrorCode;
 use regex::Regex;
@@ -112,7 +112,8 @@ impl Selection {
 }
 
 async fn partition_count(admin: &Admin, topic: &str) -> Result<i32, Error> {
-    let topic = admin::only(cluster::metadata(admin, Some(&[topic.to_owned()])).await?.topics)?;
+    let topic =
+        ottla_admin::only(cluster::metadata(admin, Some(&[topic.to_owned()])).await?.topics)?;
     check(topic.error_code, None).map(|()| topic.partitions.len() as i32)
 }
 
@@ -265,7 +266,7 @@ async fn delete(admin: &Admin, groups: &[String]) -> Result<(), Error> {
         match groups::delete(admin, group).await {
             Ok(()) => deleted.push(group),
             // Scripts expect the words of Java's client, not those of the broker.
-            Err(admin::Error::Refused { code, .. }) => {
+            Err(ottla_admin::Error::Refused { code, .. }) => {
                 failed.push((group, Error::refused(code, None)))
             }
             Err(error) => failed.push((group, Error::from(error))),
@@ -310,7 +311,7 @@ async fn delete_offsets(admin: &Admin, group: &str, selections: &[Selection]) ->
     }
 
     let (mut refused, group_code) = match progress::delete(admin, group, &ids).await {
-        Err(admin::Error::Refused { code, .. }) => (BTreeMap::new(), code.code()),
+        Err(ottla_admin::Error::Refused { code, .. }) => (BTreeMap::new(), code.code()),
         refused => (refused?, 0),
     };
     for id in ids {

@@ -9,7 +9,7 @@ use ottla_admin::cluster::{self, Partition};
 use ottla_admin::disks::LogDirs;
 use ottla_admin::offsets::Target;
 use ottla_admin::words::{examples, plural};
-use ottla_admin::{self as admin, Admin, options};
+use ottla_admin::{Admin, options};
 use ottla_base::types::Offset;
 use ottla_base::types::cold::ColdSort;
 use ottla_client::client::offsets::{Isolation, PartitionOffsets, Position};
@@ -148,7 +148,7 @@ impl Offsets {
     }
 }
 
-async fn log_dirs(admin: &Admin, all: &[Partition]) -> Result<LogDirs, admin::Error> {
+async fn log_dirs(admin: &Admin, all: &[Partition]) -> Result<LogDirs, ottla_admin::Error> {
     let mut brokers = cluster::active_ids(admin).await?;
     brokers.retain(|node| all.iter().any(|partition| partition.replicas.contains(node)));
     Ok(LogDirs::describe(admin, &brokers, None).await)

@@ -4,27 +4,27 @@ use std::net::SocketAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::create_topics_request::{
+use ottla_base::types::{ProducerId, TopicId};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::create_topics_request::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
-use ottla::protocol::messages::create_topics_response::CreatableTopicResult;
-use ottla::protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
-use ottla::protocol::messages::fetch_response::{FetchResponse, PartitionData};
-use ottla::protocol::messages::init_producer_id_request::InitProducerIdRequest;
-use ottla::protocol::messages::list_offsets_request::{
+use ottla_protocol::messages::create_topics_response::CreatableTopicResult;
+use ottla_protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
+use ottla_protocol::messages::fetch_response::{FetchResponse, PartitionData};
+use ottla_protocol::messages::init_producer_id_request::InitProducerIdRequest;
+use ottla_protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
-use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
-use ottla::protocol::messages::metadata_response::MetadataResponseTopic;
-use ottla::protocol::messages::produce_request::{
+use ottla_protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
+use ottla_protocol::messages::metadata_response::MetadataResponseTopic;
+use ottla_protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
-use ottla::protocol::messages::produce_response::PartitionProduceResponse;
-use ottla::protocol::records::batch::{Batch, BatchError};
-use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
-use ottla::protocol::wire::{Records, Text};
-use ottla::types::{ProducerId, TopicId};
+use ottla_protocol::messages::produce_response::PartitionProduceResponse;
+use ottla_protocol::records::batch::{Batch, BatchError};
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+use ottla_protocol::wire::{Records, Text};
 
 use super::TIMEOUT_MS;
 use super::wire::Wire;

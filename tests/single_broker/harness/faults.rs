@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use ottla::env::disk::{Disk, Entry, File, Open, Space};
-use ottla::env::tokio::TokioEnv;
-use ottla::env::tokio::disk::{TokioDisk, TokioFile};
-use ottla::env::{Env, FileOf};
+use ottla_base::env::disk::{Disk, Entry, File, Open, Space};
+use ottla_base::env::{Env, FileOf};
+use ottla_os::TokioEnv;
+use ottla_os::disk::{TokioDisk, TokioFile};
 use ottla_testkit::with_disk::WithDisk;
 use tokio::runtime::Handle;
 

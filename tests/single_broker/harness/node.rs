@@ -5,11 +5,11 @@ use std::path::Path;
 use std::pin::Pin;
 use std::sync::mpsc::{self, Receiver};
 
-use ottla::config::builder::{ConfigBuilder, StartupConfig};
-use ottla::config::layers::Origin;
-use ottla::env::Env;
-use ottla::env::tokio::TokioEnv;
-use ottla::server::node::{self, Ready, RunError};
+use ottla_base::env::Env;
+use ottla_config::config::builder::{ConfigBuilder, StartupConfig};
+use ottla_config::config::layers::Origin;
+use ottla_os::TokioEnv;
+use ottla_server::server::node::{self, Ready, RunError};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
@@ -51,7 +51,7 @@ impl Node {
     pub fn try_start(dir: &Path, options: &[(&str, &str)]) -> Result<Node, RunError> {
         let start = configured(dir, options);
         Node::launch(|runtime, ready, stop| {
-            ottla::run_node(TokioEnv::new(runtime), start, ready, stop)
+            ottla_server::run_node(TokioEnv::new(runtime), start, ready, stop)
         })
     }
 

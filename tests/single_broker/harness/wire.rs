@@ -4,9 +4,9 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use bytes::Bytes;
-use ottla::protocol::frame::{decode_response, encode_request};
-use ottla::protocol::wire::writer::Writer;
-use ottla::protocol::wire::{Request, Text};
+use ottla_protocol::frame::{decode_response, encode_request};
+use ottla_protocol::wire::writer::Writer;
+use ottla_protocol::wire::{Request, Text};
 
 use super::PATIENCE;
 

@@ -2,22 +2,22 @@
 
 use std::path::PathBuf;
 
-use ottla::controller::bootstrap::default_metadata_version;
-use ottla::env::disk::Open;
-use ottla::metadata::record::encode;
-use ottla::metadata::topic::{PartitionRegistration, Topic};
-use ottla::protocol::messages::MetadataRecord;
-use ottla::protocol::messages::producer_ids_record::ProducerIdsRecord;
-use ottla::protocol::messages::register_broker_record::RegisterBrokerRecord;
-use ottla::protocol::messages::remove_topic_record::RemoveTopicRecord;
-use ottla::protocol::messages::topic_record::TopicRecord;
-use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
-use ottla::protocol::wire::Text;
+use ottla_base::env::disk::Open;
+use ottla_base::types::IncarnationId;
+use ottla_controller::controller::bootstrap::default_metadata_version;
+use ottla_metadata::record::encode;
+use ottla_metadata::topic::{PartitionRegistration, Topic};
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::producer_ids_record::ProducerIdsRecord;
+use ottla_protocol::messages::register_broker_record::RegisterBrokerRecord;
+use ottla_protocol::messages::remove_topic_record::RemoveTopicRecord;
+use ottla_protocol::messages::topic_record::TopicRecord;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use ottla_protocol::wire::Text;
+use ottla_sim_invariants::Invariant;
 
 use super::super::tests::{LOG, broke};
 use super::*;
-use crate::check::Invariant;
-use ottla::types::IncarnationId;
 
 fn id(n: u8) -> TopicId {
     TopicId([n; 16])

@@ -1,10 +1,10 @@
 //! A restore uses the broker's own search for segments. That must find them for every kept point, too.
 
-use ottla::types::TopicIdPartition;
+use ottla_base::types::TopicIdPartition;
+use ottla_sim_invariants::Invariant::StoredObjectsComplete;
 
-use crate::check::Invariant::StoredObjectsComplete;
-use crate::check::objects::format::{Manifest, Point};
-use crate::check::state::{Verdict, broken};
+use crate::objects::format::{Manifest, Point};
+use crate::state::{Verdict, broken};
 
 pub(super) fn check_finds_segments<'a>(
     id: TopicIdPartition,
@@ -12,7 +12,7 @@ pub(super) fn check_finds_segments<'a>(
     points: impl IntoIterator<Item = &'a Point>,
 ) -> Verdict {
     let encoded = postcard::to_vec(manifest).expect("a vector takes all");
-    let manifest: ottla::remote::manifest::Manifest =
+    let manifest: ottla_storage::remote::manifest::Manifest =
         postcard::from_bytes(&encoded).expect("both have the fields of the format");
 
     for point in points {

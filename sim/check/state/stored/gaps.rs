@@ -1,13 +1,13 @@
 //! The operator's part when the store and the disks disagree. It writes with the broker's code, and judges nothing.
 
-use ottla::remote::format::Stored;
-use ottla::remote::manifest::Manifest;
-use ottla::types::{Offset, TopicIdPartition};
+use ottla_base::types::{Offset, TopicIdPartition};
+use ottla_sim_world::world::{World, id_of};
+use ottla_storage::remote::format::Stored;
+use ottla_storage::remote::manifest::Manifest;
 
 use super::config_of;
-use crate::check::objects::Key;
-use crate::check::state::{State, StateChecker};
-use crate::world::{World, id_of};
+use crate::objects::Key;
+use crate::state::{State, StateChecker};
 
 struct Gap {
     id: TopicIdPartition,

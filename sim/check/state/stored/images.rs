@@ -4,14 +4,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ottla::metadata::image::{MetadataImage, Provenance};
-use ottla::metadata::replay::Replay;
+use ottla_metadata::image::{MetadataImage, Provenance};
+use ottla_metadata::replay::Replay;
+use ottla_sim_invariants::Invariant::RestoreIsConsistent;
+use ottla_sim_invariants::Violation;
 
-use crate::check::Invariant::RestoreIsConsistent;
-use crate::check::Violation;
-use crate::check::objects::format::{Point, PointMetadata};
-use crate::check::state::broken;
-use crate::check::state::metadata::Metadata;
+use crate::objects::format::{Point, PointMetadata};
+use crate::state::broken;
+use crate::state::metadata::Metadata;
 
 /// The committed image when the last point was added, and all later ones.
 #[derive(Default)]

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
-use ottla::env::probe::{Event, ProducerStates, RetentionRules};
-use ottla::log::txn_index;
-use ottla::protocol::records::batch::Batch;
-use ottla::types::Offset;
-use ottla::types::cold::ColdCollect;
+use ottla_base::env::probe::{Event, ProducerStates, RetentionRules};
+use ottla_base::types::Offset;
+use ottla_base::types::cold::ColdCollect;
+use ottla_protocol::records::batch::Batch;
+use ottla_storage::log::txn_index;
 
-use crate::check::objects::format::Aborted;
-use crate::check::state::expected_producers::may_expire_in;
+use crate::objects::format::Aborted;
+use crate::state::expected_producers::may_expire_in;
 
 const DECOMPRESSED_BYTES_MAX: usize = 16 << 20;
 

@@ -3,12 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_sim_invariants::Invariant::{ManifestFenced, StoredObjectsComplete};
+use ottla_sim_plan::Plan;
+
 use super::StoredLogs;
-use crate::check::Invariant::{ManifestFenced, StoredObjectsComplete};
-use crate::check::objects::format::{ObjectName, Point};
-use crate::check::objects::{Key, StoreReader};
-use crate::check::state::{StateChecker, Verdict, broken};
-use crate::plan::Plan;
+use crate::objects::format::{ObjectName, Point};
+use crate::objects::{Key, StoreReader};
+use crate::state::{StateChecker, Verdict, broken};
 
 /// A deletion is compared with so many of the next points. Later ones build on those.
 const CHECKED_POINTS: usize = 3;

@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use ottla::protocol::records::batch::Batch;
-use ottla::types::cold::ColdCollect;
-use ottla::types::{Offset, TopicIdPartition};
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{Offset, TopicIdPartition};
+use ottla_protocol::records::batch::Batch;
+use ottla_sim_invariants::Invariant::RestoreIsConsistent;
+use ottla_sim_world::store::Objects;
 
 use super::load;
-use crate::check::Invariant::RestoreIsConsistent;
-use crate::check::objects::format::{Catalog, Point};
-use crate::check::objects::{Key, StoreReader};
-use crate::check::state::{StateChecker, Verdict, broken};
-use crate::store::Objects;
+use crate::objects::format::{Catalog, Point};
+use crate::objects::{Key, StoreReader};
+use crate::state::{StateChecker, Verdict, broken};
 
 impl StateChecker {
     /// The oldest of the kept points, one in the middle, and the newest.

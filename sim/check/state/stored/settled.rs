@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
-use ottla::metadata::image::MetadataImage;
-use ottla::types::Offset;
+use ottla_base::types::Offset;
+use ottla_metadata::image::MetadataImage;
+use ottla_sim_world::world::{World, id_of};
 
-use super::StoredLogs;
-use super::config_of;
-use crate::check::objects::Key;
-use crate::check::objects::format::{ObjectName, Segment};
-use crate::check::state::StateChecker;
-use crate::world::{World, id_of};
+use super::{StoredLogs, config_of};
+use crate::objects::Key;
+use crate::objects::format::{ObjectName, Segment};
+use crate::state::StateChecker;
 
 impl StateChecker {
     /// Something that is still to be uploaded or deleted. A backup needs a complete point after `since`.

@@ -2,24 +2,24 @@
 
 use std::collections::BTreeSet;
 
-use ottla::client::group::assignor::{RANGE, encode_subscription};
-use ottla::coordinator::group::GroupResponse;
-use ottla::coordinator::group::assigned::membership::{HeartbeatClient, JOIN, LEAVE};
-use ottla::coordinator::group::assigned::reconcile::{
+use ottla_base::types::Uuid;
+use ottla_client::client::group::assignor::{RANGE, encode_subscription};
+use ottla_coordinator::group::GroupResponse;
+use ottla_coordinator::group::assigned::membership::{HeartbeatClient, JOIN, LEAVE};
+use ottla_coordinator::group::assigned::reconcile::{
     LEFT_FOR_A_WHILE, PartitionSet, by_topic, partition_set,
 };
-use ottla::coordinator::group::join::Joiner;
-use ottla::coordinator::runtime::RequestId;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::consumer_group_heartbeat_request::{
+use ottla_coordinator::group::join::Joiner;
+use ottla_coordinator::runtime::RequestId;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::consumer_group_heartbeat_request::{
     ConsumerGroupHeartbeatRequest, TopicPartitions,
 };
-use ottla::protocol::messages::heartbeat_request::HeartbeatRequest;
-use ottla::protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
-use ottla::protocol::messages::leave_group_request::MemberIdentity;
-use ottla::protocol::messages::sync_group_request::SyncGroupRequest;
-use ottla::protocol::wire::Text;
-use ottla::types::Uuid;
+use ottla_protocol::messages::heartbeat_request::HeartbeatRequest;
+use ottla_protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
+use ottla_protocol::messages::leave_group_request::MemberIdentity;
+use ottla_protocol::messages::sync_group_request::SyncGroupRequest;
+use ottla_protocol::wire::Text;
 use ottla_sim_world::prng::Prng;
 
 use super::sessions::Described;

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use ottla::coordinator::group::offsets::CommittedOffset;
-use ottla::coordinator::runtime::InTransaction;
-use ottla::log::txn_marker::TxnMarker;
-use ottla::protocol::messages::offset_commit_request::{
+use ottla_base::types::{Offset, ProducerId, ProducerIdAndEpoch, TopicId};
+use ottla_coordinator::group::offsets::CommittedOffset;
+use ottla_coordinator::runtime::InTransaction;
+use ottla_protocol::messages::offset_commit_request::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use ottla::protocol::wire::Text;
-use ottla::types::{Offset, ProducerId, ProducerIdAndEpoch, TopicId};
+use ottla_protocol::wire::Text;
+use ottla_storage::log::txn_marker::TxnMarker;
 
 use super::clients::Client;
 use super::{GROUP, SESSION_MS, TOPICS, Walk, classic_record};

@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ottla::client::group::assignor::decode_subscription;
-use ottla::coordinator::group::assigned::reconcile::{PartitionSet, partition_set};
-use ottla::coordinator::group::consumer::assignor::Assignor;
-use ottla::coordinator::group::kind::GroupKind;
-use ottla::protocol::wire::Text;
+use ottla_client::client::group::assignor::decode_subscription;
+use ottla_coordinator::group::assigned::reconcile::{PartitionSet, partition_set};
+use ottla_coordinator::group::consumer::assignor::Assignor;
+use ottla_coordinator::group::kind::GroupKind;
+use ottla_protocol::wire::Text;
 
 use super::{GROUP, REBALANCE_MS, SESSION_MS, TOPICS, Walk};
 use crate::aging::{Verdict, ensure};

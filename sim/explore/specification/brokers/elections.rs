@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use ottla::controller::sessions::Presence::{self, Absent, Expected, Present};
-use ottla::metadata::topic::{LeaderRecoveryState, PartitionRegistration};
-use ottla::types::NodeId;
+use ottla_base::types::NodeId;
+use ottla_controller::controller::sessions::Presence::{self, Absent, Expected, Present};
+use ottla_metadata::topic::{LeaderRecoveryState, PartitionRegistration};
 
 use super::BROKERS;
 use crate::specification::{Verdict, expect, require};

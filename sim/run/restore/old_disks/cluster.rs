@@ -3,18 +3,18 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ottla::env::erased::DynEnv;
+use ottla_base::env::erased::DynEnv;
+use ottla_sim_check::stored_records::StoredRecords;
+use ottla_sim_plan::Plan;
+use ottla_sim_world::env::SimEnv;
+use ottla_sim_world::net::link::Link;
+use ottla_sim_world::world::{Kill, Running, World, client_program};
 
 use super::Outcome;
 use super::operator::Operator;
 use super::snapshot::Snapshot;
 use crate::broker;
-use crate::check::stored_records::StoredRecords;
-use crate::env::SimEnv;
-use crate::net::link::Link;
-use crate::plan::Plan;
 use crate::restore::{run_to_end, wait_until};
-use crate::world::{Kill, Running, World, client_program};
 
 pub(super) struct CopiedCluster {
     pub world: World,

@@ -3,27 +3,27 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ottla::admin::Admin;
-use ottla::admin::health::Health;
-use ottla::admin::health::trouble::{Kind, Trouble};
-use ottla::admin::survey::Survey;
-use ottla::client::fetch::{EARLIEST, FetchOptions};
-use ottla::client::{Client, ClientOptions, Topic};
-use ottla::env::Env;
-use ottla::env::clock::Clock;
-use ottla::env::erased::DynEnv;
-use ottla::protocol::messages::produce_request::{
+use ottla_admin::Admin;
+use ottla_admin::health::Health;
+use ottla_admin::health::trouble::{Kind, Trouble};
+use ottla_admin::survey::Survey;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::TopicIdPartition;
+use ottla_client::client::fetch::{EARLIEST, FetchOptions};
+use ottla_client::client::{Client, ClientOptions, Topic};
+use ottla_protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
-use ottla::protocol::records::batch::Batch;
-use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
-use ottla::protocol::wire::{Records, Text};
-use ottla::types::TopicIdPartition;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use ottla_protocol::wire::{Records, Text};
+use ottla_sim_check::stored_records::{ServedLog, StoredRecords};
+use ottla_sim_plan::Plan;
 
 use super::Outcome;
 use crate::broker;
-use crate::check::stored_records::{ServedLog, StoredRecords};
-use crate::plan::Plan;
 
 /// Records that may arrive before the brokers have reached the store, and those that come afterwards.
 pub(super) const EARLY: &[u8] = b"early";

@@ -2,17 +2,16 @@
 
 use std::path::Path;
 
-use ottla::config::store::STORE_ID;
-use ottla::metadata::image::ConfigResource;
-use ottla::types::Offset;
-
-use crate::check::state::{StateChecker, image};
-use crate::disk::power_loss::SurvivingWrites;
-use crate::disk::volume::Volume;
-use crate::plan::{DATA_DIR, Plan};
-use crate::prng::{Prng, Subsystem};
-use crate::store::Objects;
-use crate::world::World;
+use ottla_base::types::Offset;
+use ottla_config::config::store::STORE_ID;
+use ottla_metadata::image::ConfigResource;
+use ottla_sim_check::state::{StateChecker, image};
+use ottla_sim_plan::{DATA_DIR, Plan};
+use ottla_sim_world::disk::power_loss::SurvivingWrites;
+use ottla_sim_world::disk::volume::Volume;
+use ottla_sim_world::prng::{Prng, Subsystem};
+use ottla_sim_world::store::Objects;
+use ottla_sim_world::world::World;
 
 pub struct Snapshot {
     pub(super) disks: Vec<CopiedDisk>,

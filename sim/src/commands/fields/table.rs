@@ -5,9 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_base::types::cold::ColdCollect;
+
 use crate::fields::schema::{Field, Message, OPEN, Type};
 use crate::fields::{Seen, Tables};
-use ottla::types::cold::ColdCollect;
 
 /// In the list, beside a field that needs somebody or a reason.
 const NOBODY: &str = "**nobody**";

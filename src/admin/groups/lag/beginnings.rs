@@ -8,10 +8,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ottla_base::types::client_key::ClientKey;
+use ottla_base::types::{Instant, TopicIdPartition};
 use serde::{Deserialize, Serialize};
-
-use crate::types::client_key::ClientKey;
-use crate::types::{Instant, TopicIdPartition};
 
 /// An answer is kept for one or two periods, in which a scrape fetches it. A period also ends when it is full.
 const PERIOD: Duration = Duration::from_secs(300);
@@ -67,8 +66,9 @@ impl Beginnings {
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::types::TopicId;
+
     use super::*;
-    use crate::types::TopicId;
 
     fn reader(host: &str, index: i32) -> Reader {
         Reader { client: ClientKey::new(host, "app"), partition: (TopicId([1; 16]), index) }

@@ -2,10 +2,11 @@
 
 use std::ops::Range;
 
+use ottla_base::types::ProducerId;
+use ottla_protocol::mirror::mirrored_batch;
+use ottla_protocol::records::build::{NewRecord, Producer};
+
 use super::*;
-use crate::protocol::mirror::mirrored_batch;
-use crate::protocol::records::build::{NewRecord, Producer};
-use crate::types::ProducerId;
 
 const EMPTY: Position = Position { end: 0, fetch_offset: 0, has_records: false };
 

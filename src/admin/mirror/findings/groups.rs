@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use ottla_protocol::error::ErrorCode;
+use ottla_security::acl::{AclFilter, ResourceType};
+
 use super::{Finding, Moment, Survey};
 use crate::coordinators::Coordinators;
 use crate::mirror::groups::{self, Commits, Group, GroupReader};
@@ -9,8 +12,6 @@ use crate::mirror::rounds::Ends;
 use crate::mirror::trouble::{Failed, Step};
 use crate::mirror::{Clusters, Patterns};
 use crate::offsets::Offsets;
-use crate::protocol::error::ErrorCode;
-use crate::security::acl::{AclFilter, ResourceType};
 use crate::words::examples;
 use crate::{Admin, Error, acls};
 
@@ -160,10 +161,11 @@ impl Standing {
 
 #[cfg(test)]
 mod tests {
+    use ottla_protocol::wire::Text;
+
     use super::*;
     use crate::groups::Kind;
     use crate::mirror::groups::Commit;
-    use crate::protocol::wire::Text;
 
     #[test]
     fn a_group_that_only_waits_for_the_next_round_is_no_finding() {

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use ottla_client::client::fetch::EARLIEST;
+use ottla_client::client::offsets::Isolation;
+
 use super::{Finding, Moment, Survey};
-use crate::client::fetch::EARLIEST;
-use crate::client::offsets::Isolation;
 use crate::cluster::PartitionId;
 use crate::mirror::Clusters;
 use crate::mirror::groups::Note;

@@ -7,19 +7,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
+use ottla_base::types::Instant;
+use ottla_client::client::CallError;
+use ottla_client::client::fetch::{EARLIEST, LATEST};
+use ottla_client::client::offsets::Isolation;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::record::Record;
+use ottla_schema::schema::content::SchemaKey;
+use ottla_schema::schema::frame::{Frame, Part};
+
 use super::Finding;
-use crate::client::CallError;
-use crate::client::fetch::{EARLIEST, LATEST};
-use crate::client::offsets::Isolation;
 use crate::mirror::layout::{Place, Topics};
 use crate::mirror::requests::{self, Fetch, PARTITION_BYTES_MAX, Wanted, all_of};
 use crate::mirror::rounds::not_yet;
 use crate::mirror::trouble::{Failed, Step};
-use crate::protocol::records::batch::Batch;
-use crate::protocol::records::record::Record;
-use crate::schema::content::SchemaKey;
-use crate::schema::frame::{Frame, Part};
-use crate::types::Instant;
 use crate::words::examples;
 use crate::{Admin, Error, schemas};
 
@@ -189,7 +190,7 @@ async fn check_part(
     Ok(Some(if is_certain { Finding::loses(text) } else { Finding::differs(text) }))
 }
 
-fn no_registry(error: crate::schema::rest::Error) -> Failed {
+fn no_registry(error: ottla_schema::schema::rest::Error) -> Failed {
     Step::ReadCopy.failed(Error::Conflict(format!("the registry of this cluster: {error}")))
 }
 

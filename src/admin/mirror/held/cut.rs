@@ -8,8 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ottla_base::types::{Instant, ProducerIdAndEpoch};
+
 use super::{Commit, Partition};
-use crate::types::{Instant, ProducerIdAndEpoch};
 
 /// Two markers of a producer are joined if their timestamps differ by at most the tolerance. A
 /// producer that commits all the time leaves no wide gap, so the narrower ones are tried in turn.

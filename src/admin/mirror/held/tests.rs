@@ -1,10 +1,10 @@
 //! Which commits wait, and for what.
 
 use bytes::Bytes;
+use ottla_base::types::{Offset, TopicId};
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
 
 use super::*;
-use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
-use crate::types::{Offset, TopicId};
 
 const DEBITS: TopicIdPartition = (TopicId([1; 16]), 0);
 const CREDITS: TopicIdPartition = (TopicId([2; 16]), 0);

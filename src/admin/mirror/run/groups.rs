@@ -10,13 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
 
+use ottla_base::types::Instant;
+
 use super::{Event, Job, Mirror, Warnings};
 use crate::mirror::group_options::GroupOptions;
 use crate::mirror::groups;
 use crate::mirror::layout::{Link, Place};
 use crate::mirror::rounds::{Purpose, Round, Stability, TROUBLE_PATIENCE, not_yet};
 use crate::mirror::trouble::Failed;
-use crate::types::Instant;
 
 /// How often a round looks whether the copy has reached its ends.
 const ROUND_POLL: Duration = Duration::from_secs(1);

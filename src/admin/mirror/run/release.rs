@@ -7,9 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
 
+use ottla_base::types::{Instant, TopicIdPartition};
+use ottla_client::client::fetch::LATEST;
+use ottla_client::client::offsets::Isolation;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::records::batch::Batch;
+
 use super::{Event, FETCH_BYTES_MAX, Job, Mirror};
-use crate::client::fetch::LATEST;
-use crate::client::offsets::Isolation;
 use crate::cluster::PartitionId;
 use crate::mirror::batches::{self, Chunk};
 use crate::mirror::commit_notes::{self, CommitNote, CommitNotes};
@@ -19,10 +23,7 @@ use crate::mirror::position::BatchReader;
 use crate::mirror::requests::{self, Append, PARTITION_BYTES_MAX, Wanted};
 use crate::mirror::rounds::TROUBLE_PATIENCE;
 use crate::mirror::trouble::{Failed, Step};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::records::batch::Batch;
 use crate::transactions;
-use crate::types::{Instant, TopicIdPartition};
 
 /// How often the mirror looks whether it can release commits.
 const LOOK_INTERVAL: Duration = Duration::from_millis(25);

@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
 
+use ottla_base::types::Instant;
+use ottla_client::client::fetch::LATEST;
+use ottla_client::client::offsets::Isolation;
+
 use super::{Event, Job, Mirror, Warnings};
-use crate::client::fetch::LATEST;
-use crate::client::offsets::Isolation;
 use crate::mirror::creation;
 use crate::mirror::following::{self, Applied, Differences, SourceOptions};
 use crate::mirror::groups::{self, Commits, Note, OWN_GROUP};
@@ -16,7 +18,6 @@ use crate::mirror::rounds::{TombstoneDeadlines, not_yet};
 use crate::mirror::translation::TOMBSTONE_TIME;
 use crate::mirror::trouble::{Failed, Step};
 use crate::options::Changes;
-use crate::types::Instant;
 
 /// The topics are read no more often, however many requests fail.
 const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(500);

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::protocol::records::record::Record;
+use ottla_protocol::records::record::Record;
 
 /// They take about 150 MiB. A partition with more undecided keys is compared in parts.
 const KEYS_MAX: usize = 4_000_000;

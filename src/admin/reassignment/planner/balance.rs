@@ -13,8 +13,9 @@ use std::collections::{BTreeSet, VecDeque};
 use std::iter::successors;
 use std::ops::{Bound, RangeInclusive};
 
+use ottla_base::types::cold::{ColdCollect, ColdSort};
+
 use super::model::{Duty, Load, Model, Scope};
-use crate::types::cold::{ColdCollect, ColdSort};
 
 /// Brokers are even if their bytes differ by no more than this, or than the mean divided by `TOLERANCE_DIVISOR`.
 pub(super) const BYTES_NEGLIGIBLE: u64 = 64 << 10;

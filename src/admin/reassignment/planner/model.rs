@@ -7,8 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_base::types::steps;
+
 use super::{Broker, Placement, Role};
-use crate::types::steps;
 
 /// What a broker does for a partition. Both are balanced by the same rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_base::types::steps;
 use proptest::collection::vec;
 use proptest::prelude::{Just, Strategy, any};
 use proptest::proptest;
 use proptest::sample::subsequence;
 
 use super::{Aim, Broker, Placement, Role, plan};
-use crate::types::steps;
 
 /// How many replicas of each partition count for a load.
 const LEADERS: usize = 1;

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use ottla_schema::schema::Format;
+use ottla_schema::schema::content::SchemaKey;
+use ottla_schema::schema::rest::{Call, Error, Method, code, escaped, members};
+
 use super::{Imported, Place, named, read_all};
-use crate::schema::Format;
-use crate::schema::content::SchemaKey;
-use crate::schema::rest::{Call, Error, Method, code, escaped, members};
 use crate::schemas::{Entry, Registry, ask_for_body, entry, path_of, subjects, unreadable};
 
 /// How many ids are tried after each one that the source lists. Ids may skip by millions.

@@ -8,6 +8,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::cold::ColdCollect;
+use ottla_client::client::aborted::AbortedTransactions;
+use ottla_client::client::envelope::{Caller, LENGTH_BYTES};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::frame::{decode_response, encode_request};
+use ottla_protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
+use ottla_protocol::messages::fetch_response::PartitionData;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::wire::writer::Writer;
+use ottla_protocol::wire::{Records, Text};
+use ottla_schema::schema::content::SchemaKey;
+use ottla_schema::schema::decoder::{Missing, Wanted};
+use ottla_schema::search::{Candidate, Query, TooCostly, Verdict};
 use serde::{Deserialize, Serialize};
 
 use self::decoding::{DecodedRecord, Decoding, Decodings};
@@ -15,22 +31,6 @@ use self::transactions::{TransactionState, Uncommitted};
 use super::{Answer, CLIENT_ID, Reply, memory_of, respond};
 use crate::api::meter;
 use crate::broker::Broker;
-use crate::client::aborted::AbortedTransactions;
-use crate::client::envelope::{Caller, LENGTH_BYTES};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::frame::{decode_response, encode_request};
-use crate::protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
-use crate::protocol::messages::fetch_response::PartitionData;
-use crate::protocol::records::batch::Batch;
-use crate::protocol::wire::writer::Writer;
-use crate::protocol::wire::{Records, Text};
-use crate::schema::content::SchemaKey;
-use crate::schema::decoder::{Missing, Wanted};
-use crate::search::{Candidate, Query, TooCostly, Verdict};
-use crate::types::cold::ColdCollect;
 
 pub mod decoding;
 pub mod transactions;
@@ -550,11 +550,11 @@ impl Scan<'_, '_> {
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::types::Offset;
+    use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
     use proptest::prelude::{prop_assert_eq, proptest};
 
     use super::*;
-    use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
-    use crate::types::Offset;
 
     /// What a fetch at `from` gets of a log with batches of three records, whose values are their offsets.
     fn fetched(partition_index: i32, from: i64) -> PartitionData {

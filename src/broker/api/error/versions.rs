@@ -5,9 +5,10 @@
 //! code that Kafka itself sends to all versions counts as known to all. Errors of authorization are
 //! known to every API that checks their type of resource. The simulator checks every response against this table.
 
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+
 use crate::api::table::Api;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
 
 /// Any response may have these.
 const UNIVERSAL: [ErrorCode; 4] = [
@@ -262,9 +263,10 @@ pub(crate) fn translate(api: ApiKey, version: i16, field: &mut i16) {
 
 #[cfg(test)]
 mod tests {
+    use ottla_protocol::error::ErrorCode as Code;
+
     use super::*;
     use crate::api::table::APIS;
-    use crate::protocol::error::ErrorCode as Code;
 
     #[test]
     fn an_older_version_gets_another_code_and_the_first_newer_one_does_not() {

@@ -17,6 +17,25 @@ use std::future::{pending, poll_fn};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::disk::DynFile;
+use ottla_base::types::work_count::WorkCount;
+use ottla_base::types::{Instant, LeaderEpoch, NodeId, Offset, TopicIdPartition};
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::topic::Topic;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::mirror::is_filler;
+use ottla_protocol::records::batch::BatchHeader;
+use ottla_storage::log::txn_index::AbortedTxn;
+use ottla_storage::partition::Partition;
+use ottla_storage::partition::fetch::{FetchError, FetchParams, FoundRecords, LogReadInfo};
+use ottla_storage::partition::replication::FollowerId;
+use ottla_storage::partition::tier::TieredRead;
+use ottla_storage::partition::watch::{PartitionWatch, Watched};
+
 use self::limits::{FetchLimits, TopicCheck, may_replicate};
 use self::order::Turn;
 use crate::api::RequestContext;
@@ -24,27 +43,9 @@ use crate::broker::fetch_sessions::{
     FetchSession, PartitionKey, PartitionOutcome, Place, Reader, RequestedPartition, TopicKey,
 };
 use crate::broker::suspended_fetches::{FetchMemory, UnansweredFetch};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::disk::DynFile;
-use crate::log::txn_index::AbortedTxn;
-use crate::metadata::image::MetadataImage;
-use crate::metadata::topic::Topic;
-use crate::partition::Partition;
-use crate::partition::fetch::{FetchError, FetchParams, FoundRecords, LogReadInfo};
-use crate::partition::replication::FollowerId;
-use crate::partition::tier::TieredRead;
-use crate::partition::watch::{PartitionWatch, Watched};
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::mirror::is_filler;
-use crate::protocol::records::batch::BatchHeader;
 use crate::tiers::tiering::Tiering;
 use crate::tiers::tiering::read::RemoteRecords;
 use crate::to_code::ToCode;
-use crate::types::work_count::WorkCount;
-use crate::types::{Instant, LeaderEpoch, NodeId, Offset, TopicIdPartition};
-use bytes::Bytes;
 
 pub(super) mod limits;
 mod order;

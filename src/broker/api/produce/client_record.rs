@@ -1,9 +1,10 @@
 //! Notes in the record of a connection which topics it writes, and which batch was refused last.
 
+use ottla_protocol::api::ApiKey;
+
 use super::{Outcome, PendingProduce, PendingTopic};
 use crate::api::RequestContext;
 use crate::api::clients::{TopicError, is_refusal};
-use crate::protocol::api::ApiKey;
 
 /// To be called when all records are appended or refused.
 pub(super) fn update(ctx: &RequestContext, pending: &PendingProduce) {

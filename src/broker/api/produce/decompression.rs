@@ -6,15 +6,15 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_protocol::records::batch::{Batch, BatchHeader};
+use ottla_protocol::records::compression::Codec;
+use ottla_protocol::records::validate::ValidationError;
+use ottla_security::budget::STEP_TIME_MAX;
+use ottla_storage::partition::validation::Validation;
 
 use crate::api::RequestContext;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::partition::validation::Validation;
-use crate::protocol::records::batch::{Batch, BatchHeader};
-use crate::protocol::records::compression::Codec;
-use crate::protocol::records::validate::ValidationError;
-use crate::security::budget::STEP_TIME_MAX;
 
 /// The appends of one request on a thread that serves connections. Each is quick, but there may be thousands.
 pub(super) struct InlineStep<'a> {

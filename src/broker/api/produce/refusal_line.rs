@@ -1,15 +1,15 @@
 //! Logs a batch that is refused for good. Many producers do not look at the result, so the log may be
 //! the only place that shows why records are missing.
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
 use ottla_base::info;
+use ottla_base::types::TopicIdPartition;
+use ottla_base::types::client_key::ClientKey;
+use ottla_protocol::error::ErrorCode;
 
 use crate::api::RequestContext;
 use crate::api::error::ProduceFailure;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::protocol::error::ErrorCode;
-use crate::types::TopicIdPartition;
-use crate::types::client_key::ClientKey;
 
 pub(super) fn write(
     ctx: &RequestContext,

@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::protocol::error::ErrorCode;
-use crate::protocol::records::batch::{BatchHeader, sequence_plus};
-use crate::types::{ProducerIdAndEpoch, TopicIdPartition};
+use ottla_base::types::{ProducerIdAndEpoch, TopicIdPartition};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::records::batch::{BatchHeader, sequence_plus};
 
 /// With more, all are forgotten: those of partitions that have moved away would otherwise stay for ever.
 const PARTITIONS_MAX: usize = 1024;
@@ -69,11 +69,12 @@ impl Refusals {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::protocol::error::ErrorCode::{
+    use ottla_base::types::TopicId;
+    use ottla_protocol::error::ErrorCode::{
         NotEnoughReplicas, NotLeaderOrFollower, OutOfOrderSequenceNumber,
     };
-    use crate::types::TopicId;
+
+    use super::*;
 
     fn send(to: &mut Refusals, partition: i32, first: i32, code: ErrorCode) -> ErrorCode {
         let batch = Sequences { producer: ProducerIdAndEpoch::default(), first, end: first + 1 };

@@ -6,23 +6,24 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::bound::Bound;
+use ottla_config::config::schemas::{NameStrategy, SchemaRules, ValidationMode};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::produce_response::BatchIndexAndErrorMessage;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::wire::Text;
+use ottla_schema::schema::content::{Resolved, SchemaKey};
+use ottla_schema::schema::rest::Error;
+use ottla_schema::schema::validation::{self, Lookup, Report};
+use ottla_security::acl::Operation;
+use ottla_storage::partition::Partition;
+
 use crate::api::RequestContext;
 use crate::api::error::ProduceFailure;
-use crate::config::schemas::{NameStrategy, SchemaRules, ValidationMode};
 use crate::coordination::schemas::resolution::Freshness;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::partition::Partition;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::produce_response::BatchIndexAndErrorMessage;
-use crate::protocol::records::batch::Batch;
-use crate::protocol::wire::Text;
-use crate::schema::content::{Resolved, SchemaKey};
-use crate::schema::rest::Error;
-use crate::schema::validation::{self, Lookup, Report};
-use crate::security::acl::Operation;
-use crate::types::bound::Bound;
 
 const SCHEMAS_PER_BATCH_MAX: usize = 1000;
 /// The client id of a broker begins so.

@@ -5,13 +5,14 @@
 
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::Instant;
+use ottla_protocol::messages::share_fetch_request::ShareFetchRequest;
+
 use super::wait::{self, Results};
 use crate::api::share_member::ShareMember;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::protocol::messages::share_fetch_request::ShareFetchRequest;
 use crate::queues::share_sessions::SessionFetch;
-use crate::types::Instant;
 
 /// Of what a response names. It shows in the client's metrics, and slows one whose fetches do not wait.
 const PAUSE_MAX: Duration = Duration::from_millis(250);

@@ -8,22 +8,23 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::bound::Bound;
+use ottla_base::types::{Instant, TopicIdPartition};
+use ottla_coordinator::delivery::window::acquire::Demand;
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::messages::share_fetch_request::ShareFetchRequest;
+use ottla_security::acl::Operation;
+use ottla_storage::partition::watch::{PartitionWatch, Watched};
+
 use super::RECORD_LIMIT;
 use crate::api::error;
 use crate::api::share_member::{Failure, ShareMember};
-use crate::delivery::window::acquire::Demand;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::metadata::authorizer::Access;
-use crate::partition::watch::{PartitionWatch, Watched};
-use crate::protocol::api::ApiKey;
-use crate::protocol::messages::share_fetch_request::ShareFetchRequest;
 use crate::queues::share_partitions::read::{Delivered, Found, ShareRead, ShareReadError};
 use crate::queues::share_partitions::{Inactive, SharePartition, WatchedWindow};
 use crate::queues::share_sessions::SessionFetch;
-use crate::security::acl::Operation;
-use crate::types::bound::Bound;
-use crate::types::{Instant, TopicIdPartition};
 
 /// How long a response waits that would only repeat errors. Clients ask again at once.
 const REPEATED_ERROR_WAIT: Duration = Duration::from_secs(1);

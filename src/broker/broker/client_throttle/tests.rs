@@ -1,8 +1,9 @@
 //! Which images end the pauses of clients.
 
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::messages::client_quota_record::{ClientQuotaRecord, EntityData};
+
 use super::*;
-use crate::metadata::image::MetadataImage;
-use crate::protocol::messages::client_quota_record::{ClientQuotaRecord, EntityData};
 
 /// In a map of their own, as from a snapshot.
 fn quotas(value: f64) -> ClientQuotas {

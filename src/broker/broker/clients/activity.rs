@@ -6,10 +6,10 @@
 use std::borrow::Borrow;
 use std::time::Duration;
 
-use crate::admin::clients::report::{self, abbreviated, clipped};
-use crate::protocol::error::ErrorCode;
-use crate::security::acl::ResourceType;
-use crate::types::{Instant, TopicId};
+use ottla_admin::clients::report::{self, abbreviated, clipped};
+use ottla_base::types::{Instant, TopicId};
+use ottla_protocol::error::ErrorCode;
+use ottla_security::acl::ResourceType;
 
 /// For the written topics, and again for the read ones.
 pub(super) const TOPICS_MAX: usize = 256;

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use ottla_admin::clients::report::Software;
+use ottla_base::types::Instant;
+use ottla_protocol::wire::Text;
+
 use super::activity::Activity;
-use crate::admin::clients::report::Software;
-use crate::protocol::wire::Text;
-use crate::types::Instant;
 
 pub(super) const CLIENTS_MAX: usize = 4096;
 

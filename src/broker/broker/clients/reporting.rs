@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use ottla_admin::clients::report::{self, Entry, Report};
+use ottla_base::types::{Instant, TopicId};
+use ottla_metadata::authorizer::Access;
+use ottla_metadata::image::MetadataImage;
+use ottla_security::acl::{Operation, ResourceType};
+
 use super::activity::{Refusal, Resource};
 use super::closed::Client;
-use crate::admin::clients::report::{self, Entry, Report};
-use crate::metadata::authorizer::Access;
-use crate::metadata::image::MetadataImage;
-use crate::security::acl::{Operation, ResourceType};
-use crate::types::{Instant, TopicId};
 
 /// More than 100,000 usual connections fit.
 const REPORT_BYTES_MAX: usize = 16 << 20;

@@ -7,13 +7,13 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use ottla_base::env::nonblocking::NodeMutex;
+use ottla_base::types::Instant;
+use ottla_metadata::map::CowMap;
+use ottla_protocol::messages::fetch_request::FetchRequest;
+use ottla_security::principal::Principal;
 
 use super::{FetchSession, PARTITIONS_MAX, RequestKind, SessionError};
-use crate::env::nonblocking::NodeMutex;
-use crate::metadata::map::CowMap;
-use crate::protocol::messages::fetch_request::FetchRequest;
-use crate::security::principal::Principal;
-use crate::types::Instant;
 
 /// The most partitions in the sessions of all consumers. Each takes about 200 bytes, whether it exists or not.
 const CONSUMER_PARTITIONS_MAX: usize = 5 * PARTITIONS_MAX;
@@ -307,14 +307,15 @@ fn next_epoch(epoch: i32) -> i32 {
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::types::work_count::WorkCount;
+    use ottla_base::types::{NodeId, Offset};
+    use ottla_metadata::topic::NAME_LEN_MAX;
+    use ottla_protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
+    use ottla_protocol::wire::Text;
+    use ottla_storage::partition::replication::FollowerId;
+
     use super::*;
     use crate::broker::fetch_sessions::{PartitionOutcome, Reader};
-    use crate::metadata::topic::NAME_LEN_MAX;
-    use crate::partition::replication::FollowerId;
-    use crate::protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
-    use crate::protocol::wire::Text;
-    use crate::types::work_count::WorkCount;
-    use crate::types::{NodeId, Offset};
 
     type Cache = FetchSessionCache;
 

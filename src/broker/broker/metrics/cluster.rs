@@ -1,10 +1,11 @@
 //! The metrics that the metadata gives. The active controller has them.
 
+use ottla_base::metrics::exposition::{Exposition, Kind, Labels};
+use ottla_base::types::address::format_address;
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::topic::PartitionRegistration;
+
 use super::replicas::{is_under_replicated, partition_labels};
-use crate::metadata::image::MetadataImage;
-use crate::metadata::topic::PartitionRegistration;
-use crate::metrics::exposition::{Exposition, Kind, Labels};
-use crate::types::address::format_address;
 
 type Family = (&'static str, &'static str, fn(&PartitionRegistration) -> i64);
 
@@ -95,9 +96,10 @@ pub(super) fn write(image: &MetadataImage, room: usize, out: &mut Exposition) {
 mod tests {
     use std::sync::Arc;
 
+    use ottla_base::types::{NodeId, TopicId};
+    use ottla_metadata::topic::Topic;
+
     use super::*;
-    use crate::metadata::topic::Topic;
-    use crate::types::{NodeId, TopicId};
 
     /// Only partition 7 lacks a replica.
     fn large_cluster() -> MetadataImage {

@@ -6,13 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::metrics::log_growth::LogGrowth;
+use ottla_base::types::{Instant, Offset, TopicIdPartition};
+use ottla_storage::partition::next_record::NextRecord;
+
 use crate::broker::Broker;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::metrics::log_growth::LogGrowth;
-use crate::partition::next_record::NextRecord;
 use crate::peers::peer_call::{PeerCall, PeerReply};
-use crate::types::{Instant, Offset, TopicIdPartition};
 
 /// For all searches of one scrape. The next one goes on with the rest.
 const SEARCH_TIME_MAX: Duration = Duration::from_millis(250);

@@ -8,24 +8,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_admin::groups::lag::Rule;
+use ottla_admin::mirror::groups::has_notes;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::metrics::exposition::{Exposition, Kind, Labels};
+use ottla_base::types::cold::ColdSort;
+use ottla_base::types::{Instant, Offset, TopicId};
+use ottla_coordinator::group::{Group, Groups};
+use ottla_coordinator::share::ShareKey;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::wire::Text;
+
 use super::delays::Position;
 use super::replicas::Replica;
 use super::uncommitted::{Assignment, Uncommitted};
 use super::{Gathered, History};
-use crate::admin::groups::lag::Rule;
-use crate::admin::mirror::groups::has_notes;
 use crate::broker::Broker;
-use crate::coordinator::group::{Group, Groups};
-use crate::coordinator::share::ShareKey;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::metadata::image::MetadataImage;
-use crate::metrics::exposition::{Exposition, Kind, Labels};
-use crate::protocol::wire::Text;
 use crate::queues::log_ends::Remote;
 use crate::queues::share_groups::key;
-use crate::types::cold::ColdSort;
-use crate::types::{Instant, Offset, TopicId};
 
 /// Each offset gives so many series.
 const SERIES_PER_OFFSET: usize = 4;

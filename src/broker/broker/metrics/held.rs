@@ -1,10 +1,11 @@
 //! What a broker holds for requests and sessions. The simulator reads these gauges to find leaks.
 //! They are no part of `/metrics`.
 
+use ottla_base::metrics::exposition::{Exposition, Kind, Labels};
+use ottla_coordinator::transaction::admin::Filter;
+use ottla_protocol::wire::Text;
+
 use crate::broker::Broker;
-use crate::coordinator::transaction::admin::Filter;
-use crate::metrics::exposition::{Exposition, Kind, Labels};
-use crate::protocol::wire::Text;
 
 const OPEN_STATES: [&str; 3] = ["Ongoing", "PrepareCommit", "PrepareAbort"];
 

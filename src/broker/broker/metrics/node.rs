@@ -1,16 +1,17 @@
 //! The metrics of the process, its requests, its disks and its certificates.
 
+use ottla_admin::health::trouble::{self, Report};
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::disk::Disk;
+use ottla_base::env::usage::Usage;
+use ottla_base::metrics::exposition::{Exposition, Kind, Labels, Value};
+use ottla_metadata::image::MetadataImage;
+use ottla_storage::directory::LogDirectory;
+use ottla_storage::directory::health::SLOW;
+
 use super::History;
-use crate::admin::health::trouble::{self, Report};
 use crate::broker::Broker;
-use crate::directory::LogDirectory;
-use crate::directory::health::SLOW;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::disk::Disk;
-use crate::env::usage::Usage;
-use crate::metadata::image::MetadataImage;
-use crate::metrics::exposition::{Exposition, Kind, Labels, Value};
 use crate::peers::meters::Traffic;
 
 const QUANTILES: [(&str, f64); 6] = [

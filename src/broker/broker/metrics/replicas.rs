@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
-use crate::admin::health;
+use ottla_admin::health;
+use ottla_base::metrics::exposition::{Exposition, Kind, Labels};
+use ottla_base::types::TopicIdPartition;
+use ottla_base::types::cold::ColdSort;
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::topic::PartitionRegistration;
+use ottla_storage::partition::gauges::Gauges;
+use ottla_storage::storage::replicas::HostedPartition;
+
 use crate::broker::Broker;
-use crate::metadata::image::MetadataImage;
-use crate::metadata::topic::PartitionRegistration;
-use crate::metrics::exposition::{Exposition, Kind, Labels};
-use crate::partition::gauges::Gauges;
-use crate::storage::replicas::HostedPartition;
-use crate::types::TopicIdPartition;
-use crate::types::cold::ColdSort;
 
 pub(super) struct Replica {
     pub id: TopicIdPartition,

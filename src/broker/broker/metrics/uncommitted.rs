@@ -5,16 +5,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::admin::groups::lag::beginnings::Reader;
-use crate::admin::join_all;
+use ottla_admin::groups::lag::beginnings::Reader;
+use ottla_admin::join_all;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::Boxed;
+use ottla_base::types::client_key::ClientKey;
+use ottla_base::types::{NodeId, TopicIdPartition};
+use ottla_protocol::wire::Text;
+
 use crate::broker::Broker;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::Boxed;
 use crate::peers::peer_call::{PeerCall, PeerReply};
-use crate::protocol::wire::Text;
-use crate::types::client_key::ClientKey;
-use crate::types::{NodeId, TopicIdPartition};
 
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(1);
 

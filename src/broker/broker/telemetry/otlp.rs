@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-use crate::schema::protobuf::wire::{Raw, Reader};
+use ottla_schema::schema::protobuf::wire::{Raw, Reader};
 
 /// More attributes of a resource or of a point are dropped.
 const ATTRIBUTES_MAX: usize = 16;

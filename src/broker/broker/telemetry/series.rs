@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use ottla_base::metrics::exposition::{Labels, valid_name};
+use ottla_base::types::cold::ColdCollect;
+
 use super::otlp::{self, Malformed, Point};
 use super::subscriptions::{Subscription, TelemetryClient};
-use crate::metrics::exposition::{Labels, valid_name};
-use crate::types::cold::ColdCollect;
 
 /// The standard metrics of clients have this prefix, and keep their names.
 const STANDARD_PREFIX: &str = "org_apache_kafka_";

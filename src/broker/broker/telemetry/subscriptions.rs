@@ -6,12 +6,11 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::types::Uuid;
+use ottla_config::config::option::split_list;
+use ottla_metadata::image::{ConfigOverrides, ConfigResource, MetadataImage};
+use ottla_security::pattern::compile_whole;
 use regex::Regex;
-
-use crate::config::option::split_list;
-use crate::metadata::image::{ConfigOverrides, ConfigResource, MetadataImage};
-use crate::security::pattern::compile_whole;
-use crate::types::Uuid;
 
 /// Also the longest interval: a client asks this often whether there is a new subscription.
 const INTERVAL_DEFAULT: Duration = Duration::from_secs(300);

@@ -1,8 +1,9 @@
+use ottla_metadata::image::ConfigResource;
+use ottla_protocol::records::compression::compress;
+
 use super::TelemetryError::{Malformed, Terminated, TooEarly, TooLarge, UnknownSubscription};
 use super::otlp::tests::sum;
 use super::*;
-use crate::metadata::image::ConfigResource;
-use crate::protocol::records::compression::compress;
 
 const SENT: &str = "org.apache.kafka.producer.record.send.total";
 

@@ -3,10 +3,9 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use ottla_base::env::clock::Clock;
+use ottla_base::types::Instant;
 use tokio::sync::Mutex;
-
-use crate::env::clock::Clock;
-use crate::types::Instant;
 
 pub(super) struct Confirmations {
     interval: Duration,

@@ -1,20 +1,21 @@
 //! Decides the calls to the registry, on the broker that leads `_schemas`.
 
+use ottla_base::env::Env;
+use ottla_coordinator::driver::{CoordinatorError, Uncommitted};
+use ottla_coordinator::runtime::WriteError;
+use ottla_coordinator::schemas::examination::{Examination, Verdict};
+use ottla_coordinator::schemas::read::Output;
+use ottla_coordinator::schemas::request::{Request, Route, route};
+use ottla_coordinator::schemas::{Answer, Registry, Step, record};
+use ottla_schema::schema::content::SchemaKey;
+use ottla_schema::schema::rest::{Error, Method, Reply, code};
+use ottla_security::budget::Spender;
+use ottla_security::principal::Principal;
+use ottla_storage::partition::led_partition::LedPartition;
+
 use super::resolution::Freshness;
 use super::{Attempt, Schemas, User, no_leader};
-use crate::coordinator::driver::{CoordinatorError, Uncommitted};
-use crate::coordinator::runtime::WriteError;
-use crate::coordinator::schemas::examination::{Examination, Verdict};
-use crate::coordinator::schemas::read::Output;
-use crate::coordinator::schemas::request::{Request, Route, route};
-use crate::coordinator::schemas::{Answer, Registry, Step, record};
-use crate::env::Env;
-use crate::partition::led_partition::LedPartition;
 use crate::peers::peer_call::{PeerReply, Resolution, SchemaCall};
-use crate::schema::content::SchemaKey;
-use crate::schema::rest::{Error, Method, Reply, code};
-use crate::security::budget::Spender;
-use crate::security::principal::Principal;
 
 const PARTITION: Option<i32> = Some(0);
 

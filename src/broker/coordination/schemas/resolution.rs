@@ -3,22 +3,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_admin::schemas;
+use ottla_admin::schemas::web::{self, WebRegistry};
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_config::config::schemas::{EXTERNAL_URL, TOPIC};
+use ottla_coordinator::schemas::access;
+use ottla_metadata::authorizer::Access;
+use ottla_schema::schema::content::{Resolved, SchemaKey};
+use ottla_schema::schema::decoder::Source;
+use ottla_schema::schema::rest::{Error, code};
+use ottla_security::acl::Operation;
+
 use super::cache::Cached;
 use super::leader::unavailable;
 use super::{Attempt, Location, Schemas, no_leader};
-use crate::admin::schemas;
-use crate::admin::schemas::web::{self, WebRegistry};
-use crate::config::schemas::{EXTERNAL_URL, TOPIC};
-use crate::coordinator::schemas::access;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
-use crate::metadata::authorizer::Access;
 use crate::peers::peer_call::{PeerReply, Resolution, SchemaCall};
-use crate::schema::content::{Resolved, SchemaKey};
-use crate::schema::decoder::Source;
-use crate::schema::rest::{Error, code};
-use crate::security::acl::Operation;
 
 /// Who has a stale copy, or can show bytes instead, waits no longer.
 const SHORT_WAIT: Duration = Duration::from_secs(1);

@@ -2,14 +2,13 @@
 
 use std::marker::PhantomData;
 
-use super::Initialize;
-use crate::coordinator::share::record::{from_batches, to_batches};
-use crate::coordinator::share::state::{Epochs, Summary};
-use crate::coordinator::share::{ShareContext, ShareKey, ShareStates};
-use crate::delivery::stored::{StoredState, UNKNOWN_COUNT};
-use crate::peers::batched_calls::BatchedCall;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::{
+use ottla_base::types::cold::ColdSort;
+use ottla_coordinator::delivery::stored::{StoredState, UNKNOWN_COUNT};
+use ottla_coordinator::share::record::{from_batches, to_batches};
+use ottla_coordinator::share::state::{Epochs, Summary};
+use ottla_coordinator::share::{ShareContext, ShareKey, ShareStates};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::{
     delete_share_group_state_request as delete_request,
     delete_share_group_state_response as delete_response,
     initialize_share_group_state_request as initialize_request,
@@ -21,8 +20,10 @@ use crate::protocol::messages::{
     write_share_group_state_request as write_request,
     write_share_group_state_response as write_response,
 };
-use crate::protocol::wire::{Request, Text};
-use crate::types::cold::ColdSort;
+use ottla_protocol::wire::{Request, Text};
+
+use super::Initialize;
+use crate::peers::batched_calls::BatchedCall;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Read {

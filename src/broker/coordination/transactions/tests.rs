@@ -8,20 +8,21 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::hash::Hash;
 use std::time::Duration;
 
-use super::*;
-use crate::coordinator::runtime::{
+use ottla_base::types::{Instant, LeaderEpoch, Offset, ProducerIdAndEpoch, VerificationGuard};
+use ottla_coordinator::runtime::{
     InTransaction, Journal, Moment, Record, RequestId, Shard, WriteError,
 };
-use crate::coordinator::transaction::end::EndTransaction;
-use crate::coordinator::transaction::init::InitProducer;
-use crate::log::producer_state::{AppendOrigin, ProducerCheck, ProducerStates};
-use crate::log::txn_index;
-use crate::log::txn_marker::TxnMarker;
-use crate::partition::produce::{Acks, AppendTerms};
-use crate::partition::verification::Verifications;
-use crate::protocol::records::batch::Batch;
-use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
-use crate::types::{Instant, LeaderEpoch, Offset, ProducerIdAndEpoch, VerificationGuard};
+use ottla_coordinator::transaction::end::EndTransaction;
+use ottla_coordinator::transaction::init::InitProducer;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+use ottla_storage::log::producer_state::{AppendOrigin, ProducerCheck, ProducerStates};
+use ottla_storage::log::txn_index;
+use ottla_storage::log::txn_marker::TxnMarker;
+use ottla_storage::partition::produce::{Acks, AppendTerms};
+use ottla_storage::partition::verification::Verifications;
+
+use super::*;
 
 const EPOCH: LeaderEpoch = LeaderEpoch(0);
 const SITUATIONS_MAX: usize = 300_000;

@@ -8,34 +8,34 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::{Branches, Env};
+use ottla_base::types::Instant;
+use ottla_base::types::bound::Bound;
 use ottla_base::warn;
+use ottla_client::client::CallError;
+use ottla_config::config::share::DeliveryConfig;
+use ottla_config::config::topic::TopicConfig;
+use ottla_coordinator::delivery::window::DueLetters;
+use ottla_coordinator::share::ShareKey;
+use ottla_metadata::topic::Topic;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::create_topics_request::{
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
+use ottla_protocol::messages::produce_request::{
+    PartitionProduceData, ProduceRequest, TopicProduceData,
+};
+use ottla_protocol::records::compression::Codec;
+use ottla_protocol::wire::{Records, Text};
+use ottla_security::budget::Spender;
+use ottla_storage::partition::led_partition::LedPartition;
+use ottla_storage::partition::produce::ProduceError;
 
 use self::letter::{Letter, Omission, Origin};
 use super::task::Task;
-use crate::client::CallError;
-use crate::config::share::DeliveryConfig;
-use crate::config::topic::TopicConfig;
-use crate::coordinator::share::ShareKey;
-use crate::delivery::window::DueLetters;
-use crate::env::clock::Clock;
-use crate::env::{Branches, Env};
-use crate::metadata::topic::Topic;
-use crate::partition::led_partition::LedPartition;
-use crate::partition::produce::ProduceError;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::create_topics_request::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
-};
-use crate::protocol::messages::produce_request::{
-    PartitionProduceData, ProduceRequest, TopicProduceData,
-};
-use crate::protocol::records::compression::Codec;
-use crate::protocol::wire::{Records, Text};
 use crate::queues::Queues;
-use crate::security::budget::Spender;
 use crate::to_code::ToCode;
-use crate::types::Instant;
-use crate::types::bound::Bound;
 
 mod copies;
 mod letter;

@@ -4,9 +4,8 @@
 //! check, or until a session ends.
 
 use ottla_base::{info, warn};
-
-use crate::coordinator::share::ShareKey;
-use crate::delivery::window::{Counts, Loss};
+use ottla_coordinator::delivery::window::{Counts, Loss};
+use ottla_coordinator::share::ShareKey;
 
 const LOG_TARGET: &str = "ottla::broker::share_partitions::task";
 

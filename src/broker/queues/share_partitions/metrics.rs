@@ -1,11 +1,12 @@
 //! The metrics of the share partitions that this broker leads.
 
+use ottla_base::metrics::exposition::{Exposition, Kind, Labels};
+use ottla_coordinator::delivery::window::Window;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::queue::InFlight;
+use ottla_protocol::wire::Text;
+
 use super::SharePartitions;
-use crate::delivery::window::Window;
-use crate::metadata::image::MetadataImage;
-use crate::metrics::exposition::{Exposition, Kind, Labels};
-use crate::protocol::queue::InFlight;
-use crate::protocol::wire::Text;
 
 impl SharePartitions {
     /// A partition without a window has nothing in flight, and is left out.

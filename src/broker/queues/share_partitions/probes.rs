@@ -1,11 +1,11 @@
 //! What a share partition reports to the simulator.
 
-use crate::delivery::acknowledgement::Acknowledgement;
-use crate::delivery::stored::StoredState;
-use crate::delivery::window::Rules;
-use crate::delivery::window::acquire::Acquired;
-use crate::env::probe::{ShareEvent, ShareState};
-use crate::types::Instant;
+use ottla_base::env::probe::{ShareEvent, ShareState};
+use ottla_base::types::Instant;
+use ottla_coordinator::delivery::acknowledgement::Acknowledgement;
+use ottla_coordinator::delivery::stored::StoredState;
+use ottla_coordinator::delivery::window::Rules;
+use ottla_coordinator::delivery::window::acquire::Acquired;
 
 pub fn state(stored: &StoredState) -> ShareState {
     let outcomes = stored.outcomes().map(|(at, it)| (at, (it.delivery_count, it.state))).collect();

@@ -8,27 +8,27 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::erased::disk::DynFile;
+use ottla_base::env::{Branches, Env};
+use ottla_base::types::Offset;
+use ottla_base::types::bound::Work;
+use ottla_base::types::cold::ColdFromIter;
 use ottla_base::warn;
+use ottla_coordinator::delivery::window::Absence;
+use ottla_coordinator::delivery::window::acquire::{Acquired, Demand, LogBatch};
+use ottla_protocol::records::batch::{BatchHeader, HEADER_BYTES};
+use ottla_storage::log::read::ReadError;
+use ottla_storage::log::scan::{BatchScanner, Step};
+use ottla_storage::log::txn_index::AbortedTxn;
+use ottla_storage::partition::Partition;
+use ottla_storage::partition::fetch::{FetchError, FetchParams, FoundRecords};
+use ottla_storage::partition::tier::TieredRead;
 
 use super::{GroupOptions, Inactive, SharePartition, probes};
-use crate::delivery::window::Absence;
-use crate::delivery::window::acquire::{Acquired, Demand, LogBatch};
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
-use crate::env::erased::disk::DynFile;
-use crate::env::{Branches, Env};
-use crate::log::read::ReadError;
-use crate::log::scan::{BatchScanner, Step};
-use crate::log::txn_index::AbortedTxn;
-use crate::partition::Partition;
-use crate::partition::fetch::{FetchError, FetchParams, FoundRecords};
-use crate::partition::tier::TieredRead;
-use crate::protocol::records::batch::{BatchHeader, HEADER_BYTES};
 use crate::tiers::tiering::Tiering;
 use crate::tiers::tiering::read::{RemoteRecords, Wanted};
-use crate::types::Offset;
-use crate::types::bound::Work;
-use crate::types::cold::ColdFromIter;
 
 const LOG_TARGET: &str = "ottla::broker::share_partitions::read";
 

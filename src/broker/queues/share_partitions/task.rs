@@ -5,27 +5,27 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::probe::ShareEvent;
+use ottla_base::types::bound::Bound;
+use ottla_base::types::retry_warning::RetryWarning;
 use ottla_base::{info, warn};
+use ottla_config::config::share::OffsetReset;
+use ottla_coordinator::delivery::stored::StoredState;
+use ottla_coordinator::delivery::window::{Rules, Window};
+use ottla_coordinator::share::ShareKey;
+use ottla_coordinator::share::state::Epochs;
+use ottla_protocol::error::ErrorCode;
+use ottla_storage::partition::Partition;
+use ottla_storage::partition::list_offsets::ListOffsetsParams;
 
 use super::dead_letters::LetterWriter;
 use super::{GroupOptions, Inactive, SharePartition, probes};
-use crate::config::share::OffsetReset;
 use crate::coordination::share_state::calls::{Read, Write};
 use crate::coordination::share_state::{read, write};
-use crate::coordinator::share::ShareKey;
-use crate::coordinator::share::state::Epochs;
-use crate::delivery::stored::StoredState;
-use crate::delivery::window::{Rules, Window};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::probe::ShareEvent;
-use crate::partition::Partition;
-use crate::partition::list_offsets::ListOffsetsParams;
-use crate::protocol::error::ErrorCode;
 use crate::queues::Queues;
 use crate::to_code::ToCode;
-use crate::types::bound::Bound;
-use crate::types::retry_warning::RetryWarning;
 
 const LOG_TARGET: &str = "ottla::broker::share_partitions::task";
 

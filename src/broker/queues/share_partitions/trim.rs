@@ -6,17 +6,17 @@
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
+use ottla_base::env::erased::DynEnv;
+use ottla_coordinator::delivery::window::acquire::Acquired;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions};
+use ottla_protocol::records::compression::demand;
+use ottla_security::codec_memory::CodecMemory;
+use ottla_storage::log::read::FileSlice;
+use ottla_storage::partition::fetch::read_bytes;
 
 use super::read::{BatchSource, Delivered};
-use crate::delivery::window::acquire::Acquired;
-use crate::env::erased::DynEnv;
-use crate::log::read::FileSlice;
-use crate::partition::fetch::read_bytes;
 use crate::peers::turns::Turns;
-use crate::protocol::records::batch::Batch;
-use crate::protocol::records::build::{BatchBuilder, BatchOptions};
-use crate::protocol::records::compression::demand;
-use crate::security::codec_memory::CodecMemory;
 
 /// Of the slice, and of a batch after decompression. Larger ones are sent as they are.
 const BYTES_MAX: usize = 16 << 20;

@@ -3,17 +3,17 @@
 //! That helps if the other replica has the batch, and this one cannot take it. It also helps if the
 //! batch was corrupt before any follower had it: then nothing after it can be committed here.
 
+use ottla_base::types::NodeId;
 use ottla_base::warn;
-
-use super::sources::Sources;
-use crate::log::verify::Hole;
-use crate::metadata::topic::PartitionRegistration;
-use crate::partition::Partition;
-use crate::peers::cluster::ClusterView;
-use crate::protocol::messages::alter_partition_request::{
+use ottla_metadata::topic::PartitionRegistration;
+use ottla_protocol::messages::alter_partition_request::{
     AlterPartitionRequest, BrokerState, PartitionData, TopicData,
 };
-use crate::types::NodeId;
+use ottla_storage::log::verify::Hole;
+use ottla_storage::partition::Partition;
+
+use super::sources::Sources;
+use crate::peers::cluster::ClusterView;
 
 const LOG_TARGET: &str = "ottla::broker::corrupt_batches";
 

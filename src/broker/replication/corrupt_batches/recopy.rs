@@ -1,13 +1,14 @@
 //! Copies a whole peer's log beside a damaged one that no patch can repair, and swaps it in.
 
+use ottla_base::types::NodeId;
+use ottla_storage::log::cleaner::CleanError;
+use ottla_storage::log::patch::PatchError;
+use ottla_storage::partition::corruption::Survey;
+use ottla_storage::partition::repair::RepairError;
+use ottla_storage::storage::replicas::HostedPartition;
+
 use super::BatchRepair;
 use super::sources::Sources;
-use crate::log::cleaner::CleanError;
-use crate::log::patch::PatchError;
-use crate::partition::corruption::Survey;
-use crate::partition::repair::RepairError;
-use crate::storage::replicas::HostedPartition;
-use crate::types::NodeId;
 
 /// Whether the peers are compacted differently, or the lost records need more than one segment.
 pub(super) fn can_overcome(error: &RepairError, survey: &Survey) -> bool {

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::partition::corruption::Survey;
-use crate::types::{Instant, Offset, TopicIdPartition};
+use ottla_base::types::{Instant, Offset, TopicIdPartition};
+use ottla_storage::partition::corruption::Survey;
 
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 /// The pause doubles up to this, or up to the `rest_after` the bytes that an attempt reads.
@@ -105,8 +105,9 @@ fn reading_time(size_bytes: u64) -> Duration {
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::types::TopicId;
+
     use super::*;
-    use crate::types::TopicId;
 
     const SEGMENT: SegmentId = ((TopicId([1; 16]), 0), Offset(0));
 

@@ -6,15 +6,16 @@
 use std::ops::Range;
 use std::pin::Pin;
 
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::log::patch::{Excerpt, Patch, PatchError, PatchRules};
-use crate::log::verify::Hole;
-use crate::partition::corruption::ReplicaExcerpt;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::bound::Bound;
+use ottla_base::types::{NodeId, Offset, TopicIdPartition};
+use ottla_storage::log::patch::{Excerpt, Patch, PatchError, PatchRules};
+use ottla_storage::log::verify::Hole;
+use ottla_storage::partition::corruption::ReplicaExcerpt;
+
 use crate::peers::cluster::ClusterView;
 use crate::peers::peer_call::{PeerCall, PeerReply};
-use crate::types::bound::Bound;
-use crate::types::{NodeId, Offset, TopicIdPartition};
 
 /// Reads the first batches of some offsets from the object store, which belongs to a higher layer.
 pub(crate) type StoreReader =

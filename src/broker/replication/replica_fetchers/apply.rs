@@ -4,7 +4,25 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::env::clock::Clock;
+use ottla_base::env::{Branches, Env};
+use ottla_base::types::bound::Bound;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{Offset, TopicIdPartition};
 use ottla_base::{debug, warn};
+use ottla_client::client::CallError;
+use ottla_client::client::pool::Peer;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::fetch_response::{FetchResponse, PartitionData};
+use ottla_protocol::messages::list_offsets_request::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::wire::Text;
+use ottla_storage::log::append::AppendError;
+use ottla_storage::partition::Partition;
+use ottla_storage::partition::follower::{ReplicaFetch, ReplicaFetchResult};
+use ottla_storage::partition::replication::ReplicaTruncation;
 use tokio::sync::oneshot;
 
 use super::response::{
@@ -12,25 +30,7 @@ use super::response::{
 };
 use super::session::FollowerSession;
 use super::{Fetching, Followed, METADATA_BACKOFF, ReplicaFetchers};
-use crate::client::CallError;
-use crate::client::pool::Peer;
-use crate::env::clock::Clock;
-use crate::env::{Branches, Env};
-use crate::log::append::AppendError;
-use crate::partition::Partition;
-use crate::partition::follower::{ReplicaFetch, ReplicaFetchResult};
-use crate::partition::replication::ReplicaTruncation;
 use crate::peers::peer_call::{PeerCall, PeerReply};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::fetch_response::{FetchResponse, PartitionData};
-use crate::protocol::messages::list_offsets_request::{
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
-};
-use crate::protocol::records::batch::Batch;
-use crate::protocol::wire::Text;
-use crate::types::bound::Bound;
-use crate::types::cold::ColdCollect;
-use crate::types::{Offset, TopicIdPartition};
 
 const LOG_TARGET: &str = "ottla::broker::replica_fetchers::apply";
 

@@ -13,8 +13,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use ottla_base::types::Instant;
+
 use super::syncing::Ahead;
-use crate::types::Instant;
 
 /// The leader takes each fetch at its end for a sign that the follower keeps up. So a follower
 /// whose disk hangs must stop fetching, or it would stay in the ISR.

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::types::retry_warning::RetryWarning;
-use crate::types::{Instant, TopicIdPartition};
+use ottla_base::types::retry_warning::RetryWarning;
+use ottla_base::types::{Instant, TopicIdPartition};
 
 #[derive(Debug, Default)]
 pub struct FailedPartitions {
@@ -43,8 +43,9 @@ impl FailedPartitions {
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::types::TopicId;
+
     use super::*;
-    use crate::types::TopicId;
 
     const SECOND: Duration = Duration::from_secs(1);
     const BAD: TopicIdPartition = (TopicId([1; 16]), 0);

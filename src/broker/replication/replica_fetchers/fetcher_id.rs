@@ -1,6 +1,6 @@
 //! Spreads the partitions of a leader over its fetchers. Pure.
 
-use crate::types::NodeId;
+use ottla_base::types::NodeId;
 
 /// Each task receives on one core, so a node with many cores gets more tasks by default.
 const CORES_PER_FETCHER: usize = 4;

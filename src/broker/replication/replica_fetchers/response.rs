@@ -3,16 +3,17 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ottla_base::types::{LeaderEpoch, Offset, TopicIdPartition};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::fetch_response::{FetchResponse, PartitionData};
+use ottla_protocol::records::batch::{Batch, BatchError};
+use ottla_protocol::wire::Records;
+use ottla_storage::log::append::AppendError;
+use ottla_storage::log::epochs::EpochEndOffset;
+use ottla_storage::partition::follower::{ReplicaFetch, ReplicaFetchResult};
+
 use super::session::LeaderOffsets;
 use super::{ACCEPTS_DURABLE_ENDS, METADATA_BACKOFF};
-use crate::log::append::AppendError;
-use crate::log::epochs::EpochEndOffset;
-use crate::partition::follower::{ReplicaFetch, ReplicaFetchResult};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::fetch_response::{FetchResponse, PartitionData};
-use crate::protocol::records::batch::{Batch, BatchError};
-use crate::protocol::wire::Records;
-use crate::types::{LeaderEpoch, Offset, TopicIdPartition};
 
 /// Why the fetch of one partition has brought nothing.
 #[derive(Debug, thiserror::Error)]
@@ -173,8 +174,9 @@ pub(super) fn record_bytes(data: &PartitionData) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+
     use super::*;
-    use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 
     #[test]
     fn a_gap_that_may_be_a_corrupt_offset_is_not_copied() {

@@ -6,11 +6,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::protocol::messages::fetch_request::{
+use ottla_base::types::partition_map::PartitionMap;
+use ottla_base::types::{Offset, TopicId, TopicIdPartition};
+use ottla_protocol::messages::fetch_request::{
     FetchPartition, FetchRequest, FetchTopic, ForgottenTopic,
 };
-use crate::types::partition_map::PartitionMap;
-use crate::types::{Offset, TopicId, TopicIdPartition};
 
 #[derive(Debug, Default)]
 pub struct FollowerSession {

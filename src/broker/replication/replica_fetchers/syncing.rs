@@ -7,13 +7,13 @@
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use ottla_base::types::{BrokerEpoch, NodeId, Offset};
+use ottla_storage::partition::Partition;
+use ottla_storage::partition::follower::ReplicaFetch;
+use ottla_storage::partition::waiters::WaiterId;
 
 use super::Fetching;
-use crate::partition::Partition;
-use crate::partition::follower::ReplicaFetch;
-use crate::partition::waiters::WaiterId;
 use crate::peers::peer_call::{DurableEnd, DurableEnds, PeerCall};
-use crate::types::{BrokerEpoch, NodeId, Offset};
 
 /// A larger frame would need memory of the pool for large requests, which the fetch may hold.
 const ENDS_PER_NOTICE_MAX: usize = 64;

@@ -3,16 +3,16 @@
 
 use std::sync::MutexGuard;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
 use ottla_base::warn;
+use ottla_storage::remote::bucket::{Bucket, RemoteError, split_damage};
+use ottla_storage::remote::catalog::Catalog;
+use ottla_storage::remote::format::PACKS;
+use ottla_storage::remote::point::{RestorePoint, StoredMetadata};
 
 use super::{Backup, Report, last_point};
-use crate::env::Env;
-use crate::env::clock::Clock;
 use crate::peers::peer_call::BackupCall;
-use crate::remote::bucket::{Bucket, RemoteError, split_damage};
-use crate::remote::catalog::Catalog;
-use crate::remote::format::PACKS;
-use crate::remote::point::{RestorePoint, StoredMetadata};
 
 const LOG_TARGET: &str = "ottla::broker::backup";
 

@@ -3,16 +3,16 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::Instant;
 use ottla_base::warn;
+use ottla_client::client::store::PointOutcome;
+use ottla_storage::remote::point::PointId;
 use tokio::sync::{Mutex, mpsc, oneshot};
 
 use super::Backup;
-use crate::client::store::PointOutcome;
-use crate::env::Env;
-use crate::env::clock::Clock;
 use crate::peers::peer_call::{BackupCall, PeerReply};
-use crate::remote::point::PointId;
-use crate::types::Instant;
 
 const LOG_TARGET: &str = "ottla::broker::backup";
 

@@ -3,25 +3,25 @@
 
 use std::sync::Arc;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::bound::Bound;
+use ottla_base::types::{Instant, LeaderEpoch, Offset};
+use ottla_storage::partition::Partition;
+use ottla_storage::partition::upload::LocalLog;
+use ottla_storage::remote::block::RemoteBlock;
+use ottla_storage::remote::bucket::RemoteError;
+use ottla_storage::remote::catalog::Catalog;
+use ottla_storage::remote::format::PACKS;
+use ottla_storage::remote::manifest::Manifest;
+use ottla_storage::remote::point::{CutOffsets, PartitionPoint, RestorePoint};
+use ottla_storage::remote::writer::ObjectWriter;
 use tokio::sync::Semaphore;
 
 use super::{Backup, Report, last_point};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::partition::Partition;
-use crate::partition::upload::LocalLog;
-use crate::remote::block::RemoteBlock;
-use crate::remote::bucket::RemoteError;
-use crate::remote::catalog::Catalog;
-use crate::remote::format::PACKS;
-use crate::remote::manifest::Manifest;
-use crate::remote::point::{CutOffsets, PartitionPoint, RestorePoint};
-use crate::remote::writer::ObjectWriter;
 use crate::tiers::tiering::leader::LedManifest;
 use crate::tiers::tiering::schedule::eager_bytes;
 use crate::tiers::tiering::{TierError, Tiering};
-use crate::types::bound::Bound;
-use crate::types::{Instant, LeaderEpoch, Offset};
 
 /// On a slow link so many bytes become a segment. That is progress, and a pack that comes too late is none.
 const SLOW_EAGER_BYTES: u64 = 256 << 10;

@@ -7,18 +7,21 @@
 
 use std::sync::Arc;
 
-use crate::client::{CallError, check_error_code};
-use crate::config::store::{COMPARE_RECORDS, STORE_ID};
-use crate::env::Env;
-use crate::metadata::image::{ConfigResource, MetadataImage};
-use crate::protocol::messages::incremental_alter_configs_request::{
+use ottla_base::env::Env;
+use ottla_base::types::{Offset, Uuid};
+use ottla_client::client::{CallError, check_error_code};
+use ottla_config::config::store::{COMPARE_RECORDS, STORE_ID};
+use ottla_metadata::image::{ConfigResource, MetadataImage};
+use ottla_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
-use crate::protocol::wire::Text;
-use crate::remote::bucket::{Bucket, Inspected, RemoteCause};
-use crate::remote::identity::{BROKERS, BrokerMark, IDENTITY_KEY, OwnMetadata, StoreIdentity};
+use ottla_protocol::wire::Text;
+use ottla_storage::remote::bucket::{Bucket, Inspected, RemoteCause};
+use ottla_storage::remote::identity::{
+    BROKERS, BrokerMark, IDENTITY_KEY, OwnMetadata, StoreIdentity,
+};
+
 use crate::tiers::tiering::{TierError, Tiering};
-use crate::types::{Offset, Uuid};
 
 /// In `object.store.id`, between the id and the key of the mark that is ahead.
 const BEHIND: &str = ":behind:";

@@ -5,20 +5,20 @@
 
 use std::sync::Arc;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::{Offset, TopicIdPartition};
 use ottla_base::{info, warn};
+use ottla_storage::partition::upload::LocalLog;
+use ottla_storage::remote::bucket::{RemoteError, split_damage};
+use ottla_storage::remote::format::ObjectId;
+use ottla_storage::remote::manifest::{Manifest, RemoteSegment};
 
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::partition::upload::LocalLog;
-use crate::remote::bucket::{RemoteError, split_damage};
-use crate::remote::format::ObjectId;
-use crate::remote::manifest::{Manifest, RemoteSegment};
 use crate::tiers::tiering::garbage::FULL_SWEEP_EVERY;
 use crate::tiers::tiering::leader::{Claim, LedManifest};
 use crate::tiers::tiering::schedule::offloaded_end;
 use crate::tiers::tiering::upload::SegmentPlan;
 use crate::tiers::tiering::{TierError, Tiering};
-use crate::types::{Offset, TopicIdPartition};
 
 const LOG_TARGET: &str = "ottla::broker::tiering::audit";
 

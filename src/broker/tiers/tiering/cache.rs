@@ -7,10 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use crate::remote::block::{Extent, RemoteIndex};
-use crate::remote::bucket::RemoteError;
-use crate::types::Instant;
+use ottla_base::types::Instant;
+use ottla_storage::remote::block::{Extent, RemoteIndex};
+use ottla_storage::remote::bucket::RemoteError;
 
 const LOADING_MAX: usize = 64;
 /// It bounds their number.

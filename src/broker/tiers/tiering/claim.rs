@@ -7,23 +7,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::store::ObjectVersion;
+use ottla_base::types::{Instant, Offset, TopicIdPartition};
 use ottla_base::{error, warn};
+use ottla_storage::partition::fetch::FetchError;
+use ottla_storage::partition::tier::Tier;
+use ottla_storage::partition::upload::LocalLog;
+use ottla_storage::remote::bucket::{Bucket, Inspected};
+use ottla_storage::remote::format::manifest_key;
+use ottla_storage::remote::identity::{IDENTITY_KEY, StoreIdentity};
+use ottla_storage::remote::manifest::Manifest;
+use ottla_storage::remote::reconcile::{LeaderLog, Reconciled, reconcile};
 
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::store::ObjectVersion;
-use crate::partition::fetch::FetchError;
-use crate::partition::tier::Tier;
-use crate::partition::upload::LocalLog;
-use crate::remote::bucket::{Bucket, Inspected};
-use crate::remote::format::manifest_key;
-use crate::remote::identity::{IDENTITY_KEY, StoreIdentity};
-use crate::remote::manifest::Manifest;
-use crate::remote::reconcile::{LeaderLog, Reconciled, reconcile};
 use crate::tiers::tiering::leader::{Claim, LedManifest};
 use crate::tiers::tiering::schedule::gap_expiry_ms;
 use crate::tiers::tiering::{TierError, Tiering};
-use crate::types::{Instant, Offset, TopicIdPartition};
 
 const LOG_TARGET: &str = "ottla::broker::tiering::leader";
 

@@ -1,13 +1,14 @@
 //! Finds where the log of a leader and the store have different batches. Usually their epochs show that. But a cluster
 //! on old disks uses epochs a second time, for other records.
 
-use crate::partition::upload::LocalLog;
-use crate::protocol::records::batch::Batch;
-use crate::remote::format::folder_of;
-use crate::remote::manifest::Manifest;
+use ottla_base::types::Offset;
+use ottla_protocol::records::batch::Batch;
+use ottla_storage::partition::upload::LocalLog;
+use ottla_storage::remote::format::folder_of;
+use ottla_storage::remote::manifest::Manifest;
+
 use crate::tiers::tiering::leader::Claim;
 use crate::tiers::tiering::{TierError, Tiering};
-use crate::types::Offset;
 
 impl Tiering {
     /// Logs that have diverged stay different, so equal ones take a single look, at their last common offset.

@@ -4,13 +4,14 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::log::patch::Excerpt;
-use crate::protocol::records::batch::Batch;
-use crate::remote::format::{folder_of, manifest_key};
-use crate::remote::manifest::Manifest;
+use ottla_base::types::{Offset, TopicIdPartition};
+use ottla_protocol::records::batch::Batch;
+use ottla_storage::log::patch::Excerpt;
+use ottla_storage::remote::format::{folder_of, manifest_key};
+use ottla_storage::remote::manifest::Manifest;
+
 use crate::replication::corrupt_batches::sources::StoreReader;
 use crate::tiers::tiering::Tiering;
-use crate::types::{Offset, TopicIdPartition};
 
 impl Tiering {
     pub(crate) fn store_reader(self: &Arc<Self>) -> StoreReader {

@@ -1,9 +1,10 @@
 //! Once in a sweep, the leader of a partition deletes what `remote/deletion` allows.
 
-use crate::log::parallel::try_each;
-use crate::remote::deletion::KeptRevisions;
-use crate::remote::format::{folder_of, manifest_key};
-use crate::remote::manifest::Manifest;
+use ottla_storage::log::parallel::try_each;
+use ottla_storage::remote::deletion::KeptRevisions;
+use ottla_storage::remote::format::{folder_of, manifest_key};
+use ottla_storage::remote::manifest::Manifest;
+
 use crate::tiers::tiering::leader::{Claim, LedManifest};
 use crate::tiers::tiering::{TierError, Tiering};
 

@@ -6,25 +6,25 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::store::ObjectVersion;
+use ottla_base::types::{Instant, LeaderEpoch, Offset, TopicIdPartition};
+use ottla_config::config::topic::TopicConfig;
+use ottla_storage::partition::Partition;
+use ottla_storage::partition::gauges::Gauges;
+use ottla_storage::partition::tier::Tier;
+use ottla_storage::partition::upload::LocalLog;
+use ottla_storage::remote::bucket::{Bucket, RemoteError};
+use ottla_storage::remote::deletion::Deletions;
+use ottla_storage::remote::format::manifest_key;
+use ottla_storage::remote::inspect::DamagedSegments;
+use ottla_storage::remote::listing::ListingDebt;
+use ottla_storage::remote::manifest::Manifest;
 use tokio::sync::Notify;
 
-use crate::config::topic::TopicConfig;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::store::ObjectVersion;
-use crate::partition::Partition;
-use crate::partition::gauges::Gauges;
-use crate::partition::tier::Tier;
-use crate::partition::upload::LocalLog;
-use crate::remote::bucket::{Bucket, RemoteError};
-use crate::remote::deletion::Deletions;
-use crate::remote::format::manifest_key;
-use crate::remote::inspect::DamagedSegments;
-use crate::remote::listing::ListingDebt;
-use crate::remote::manifest::Manifest;
 use crate::tiers::tiering::claim::GapAttempt;
 use crate::tiers::tiering::{TierError, Tiering};
-use crate::types::{Instant, LeaderEpoch, Offset, TopicIdPartition};
 
 /// A client does not wait for a claim that has taken longer.
 const CLAIM_WAIT_MAX: Duration = Duration::from_secs(2);

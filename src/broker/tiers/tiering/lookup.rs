@@ -5,23 +5,24 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::log::epochs::EpochEndOffset;
-use crate::log::timestamp_lookup::first_record;
-use crate::partition::Partition;
-use crate::partition::fetch::FetchError;
-use crate::partition::list_offsets::{ListOffsetsError, ListOffsetsParams, ListedOffset};
-use crate::partition::replica::LeadershipError;
-use crate::protocol::records::batch::Batch;
-use crate::protocol::records::compression::demand;
-use crate::remote::format::folder_of;
-use crate::remote::manifest::{Manifest, RemoteSegment};
-use crate::security::budget::Spender;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::cold::ColdSort;
+use ottla_base::types::{Instant, LeaderEpoch, Offset};
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::compression::demand;
+use ottla_security::budget::Spender;
+use ottla_storage::log::epochs::EpochEndOffset;
+use ottla_storage::log::timestamp_lookup::first_record;
+use ottla_storage::partition::Partition;
+use ottla_storage::partition::fetch::FetchError;
+use ottla_storage::partition::list_offsets::{ListOffsetsError, ListOffsetsParams, ListedOffset};
+use ottla_storage::partition::replica::LeadershipError;
+use ottla_storage::remote::format::folder_of;
+use ottla_storage::remote::manifest::{Manifest, RemoteSegment};
+
 use crate::tiers::tiering::leader::LedManifest;
 use crate::tiers::tiering::{TierError, Tiering};
-use crate::types::cold::ColdSort;
-use crate::types::{Instant, LeaderEpoch, Offset};
 
 /// DeleteRecords waits so long for the store before it frees the disk.
 const TRIM_WAIT_MAX: Duration = Duration::from_secs(2);

@@ -5,16 +5,17 @@
 
 use std::collections::BTreeMap;
 
-use crate::config::store::RESTORE_SOURCES;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::remote::bucket::{Bucket, RemoteError};
-use crate::remote::format::manifest_key;
-use crate::remote::identity::{IDENTITY_KEY, RESERVE_KEY, StoreIdentity};
-use crate::remote::manifest::Manifest;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::bound::Bound;
+use ottla_base::types::{Instant, LeaderEpoch, TopicIdPartition};
+use ottla_config::config::store::RESTORE_SOURCES;
+use ottla_storage::remote::bucket::{Bucket, RemoteError};
+use ottla_storage::remote::format::manifest_key;
+use ottla_storage::remote::identity::{IDENTITY_KEY, RESERVE_KEY, StoreIdentity};
+use ottla_storage::remote::manifest::Manifest;
+
 use crate::tiers::tiering::{TICK_MAX, TICK_MIN, TierError, Tiering};
-use crate::types::bound::Bound;
-use crate::types::{Instant, LeaderEpoch, TopicIdPartition};
 
 #[derive(Default)]
 struct RoomProbe {

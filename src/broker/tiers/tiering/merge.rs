@@ -6,24 +6,24 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use ottla_base::types::Offset;
+use ottla_base::types::cold::ColdSort;
 use ottla_base::warn;
+use ottla_protocol::records::batch::Batch;
+use ottla_storage::log::parallel::try_each;
+use ottla_storage::log::txn_index::AbortedTxn;
+use ottla_storage::partition::upload::LocalLog;
+use ottla_storage::remote::block::{MergedFooter, RemoteIndex, SegmentFooter};
+use ottla_storage::remote::bucket::RemoteError;
+use ottla_storage::remote::format::{ObjectError, ObjectId, Stored, folder_of};
+use ottla_storage::remote::manifest::RemoteSegment;
+use ottla_storage::remote::merge::{MergeRules, bytes_of};
+use ottla_storage::remote::writer::ObjectWriter;
 
-use crate::log::parallel::try_each;
-use crate::log::txn_index::AbortedTxn;
-use crate::partition::upload::LocalLog;
-use crate::protocol::records::batch::Batch;
-use crate::remote::block::{MergedFooter, RemoteIndex, SegmentFooter};
-use crate::remote::bucket::RemoteError;
-use crate::remote::format::{ObjectError, ObjectId, Stored, folder_of};
-use crate::remote::manifest::RemoteSegment;
-use crate::remote::merge::{MergeRules, bytes_of};
-use crate::remote::writer::ObjectWriter;
 use crate::tiers::tiering::garbage::FULL_SWEEP_EVERY;
 use crate::tiers::tiering::leader::Claim;
 use crate::tiers::tiering::schedule::{eager_bytes, rewrites_max};
 use crate::tiers::tiering::{TierError, Tiering};
-use crate::types::Offset;
-use crate::types::cold::ColdSort;
 
 const LOG_TARGET: &str = "ottla::broker::tiering";
 

@@ -1,10 +1,11 @@
 //! The metrics of the object store, with Kafka's names where it has some.
 
-use crate::metadata::backup_options::RESTORE_EPOCH_JUMP;
-use crate::metrics::exposition::{Exposition, Kind, Labels};
-use crate::remote::bucket::Bucket;
+use ottla_base::metrics::exposition::{Exposition, Kind, Labels};
+use ottla_base::types::TopicIdPartition;
+use ottla_metadata::backup_options::RESTORE_EPOCH_JUMP;
+use ottla_storage::remote::bucket::Bucket;
+
 use crate::tiers::tiering::Tiering;
-use crate::types::TopicIdPartition;
 
 const PREFIX: &str = "kafka_server_brokertopicmetrics_remote";
 const OF_TOPICS: [(&str, &str); 6] = [

@@ -4,14 +4,15 @@
 
 use std::sync::Arc;
 
-use crate::controller::features::{OBJECT_STORE, OBJECT_STORE_PAGES};
-use crate::env::Env;
-use crate::env::store::PutCondition;
-use crate::log::parallel::try_each;
-use crate::remote::deletion::KeptRevisions;
-use crate::remote::format::{Stored, folder_of};
-use crate::remote::manifest::Manifest;
-use crate::remote::pages::{PageRef, Paging};
+use ottla_base::env::Env;
+use ottla_base::env::store::PutCondition;
+use ottla_controller::controller::features::{OBJECT_STORE, OBJECT_STORE_PAGES};
+use ottla_storage::log::parallel::try_each;
+use ottla_storage::remote::deletion::KeptRevisions;
+use ottla_storage::remote::format::{Stored, folder_of};
+use ottla_storage::remote::manifest::Manifest;
+use ottla_storage::remote::pages::{PageRef, Paging};
+
 use crate::tiers::tiering::leader::Claim;
 use crate::tiers::tiering::{TierError, Tiering};
 

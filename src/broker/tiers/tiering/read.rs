@@ -8,23 +8,23 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::Offset;
+use ottla_protocol::records::batch::{BatchHeader, HEADER_BYTES};
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions};
+use ottla_storage::log::txn_index::AbortedTxn;
+use ottla_storage::partition::Partition;
+use ottla_storage::partition::fetch::FetchParams;
+use ottla_storage::partition::tier::TieredRead;
+use ottla_storage::remote::block::{BLOCK_BYTES, Extent, RemoteBlock, RemoteIndex, runs_of};
+use ottla_storage::remote::bucket::RemoteError;
+use ottla_storage::remote::format::folder_of;
+use ottla_storage::remote::manifest::RemoteSegment;
 
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::log::txn_index::AbortedTxn;
-use crate::partition::Partition;
-use crate::partition::fetch::FetchParams;
-use crate::partition::tier::TieredRead;
-use crate::protocol::records::batch::{BatchHeader, HEADER_BYTES};
-use crate::protocol::records::build::{BatchBuilder, BatchOptions};
-use crate::remote::block::{BLOCK_BYTES, Extent, RemoteBlock, RemoteIndex, runs_of};
-use crate::remote::bucket::RemoteError;
-use crate::remote::format::folder_of;
-use crate::remote::manifest::RemoteSegment;
 use crate::tiers::tiering::cache::{Download, DownloadCache};
 use crate::tiers::tiering::leader::LedManifest;
 use crate::tiers::tiering::{TierError, Tiering};
-use crate::types::Offset;
 
 const OBJECTS_AHEAD: usize = 3;
 
@@ -323,8 +323,9 @@ impl Downloads<'_> {
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::types::LeaderEpoch;
+
     use super::*;
-    use crate::types::LeaderEpoch;
 
     #[test]
     fn a_queue_takes_the_batches_that_it_wants_and_pays_for_each_once() {

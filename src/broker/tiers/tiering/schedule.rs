@@ -1,10 +1,10 @@
 //! Decides which records of a partition are uploaded next. Pure.
 
-use crate::log::{LogConfig, retention};
-use crate::partition::upload::LocalLog;
-use crate::remote::manifest::Manifest;
-use crate::remote::writer::OBJECT_BYTES;
-use crate::types::Offset;
+use ottla_base::types::Offset;
+use ottla_storage::log::{LogConfig, retention};
+use ottla_storage::partition::upload::LocalLog;
+use ottla_storage::remote::manifest::Manifest;
+use ottla_storage::remote::writer::OBJECT_BYTES;
 
 /// Each upload rewrites the manifest. So segments grow with their number, and that costs below 1 % of their bytes.
 const BYTES_PER_LISTED_SEGMENT: u64 = 8 << 10;
@@ -111,10 +111,11 @@ pub fn gap_expiry_ms(log: &LocalLog, seen_ms: i64) -> i64 {
 
 #[cfg(test)]
 mod tests {
+    use ottla_config::config::topic::TopicConfig;
+    use ottla_storage::log::retention::SegmentSummary;
+    use ottla_storage::remote::manifest::RemoteSegment;
+
     use super::*;
-    use crate::config::topic::TopicConfig;
-    use crate::log::retention::SegmentSummary;
-    use crate::remote::manifest::RemoteSegment;
 
     #[test]
     fn a_copy_is_replaced_when_its_log_is_halved_or_when_it_is_old_and_lacks_a_cleaning() {

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::client::store::Finding;
-use crate::env::Env;
-use crate::env::clock::Clock;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::shell;
+use ottla_client::client::store::Finding;
+
 use crate::tiers::tiering::leader::LedManifest;
 use crate::tiers::tiering::{TierError, Tiering};
-use crate::types::cold::ColdCollect;
-use crate::types::shell;
 
 /// For the first answer of the store after a start.
 const ATTACH_WAIT_MAX: Duration = Duration::from_secs(1);

@@ -4,24 +4,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::store::StoreError;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{TopicId, TopicIdPartition};
 use ottla_base::warn;
+use ottla_client::client::CallError;
+use ottla_storage::remote::bucket::{Bucket, RemoteCause, RemoteError, split_damage};
+use ottla_storage::remote::catalog::Catalog;
+use ottla_storage::remote::deletion::{KeptRevisions, PointRetention, Quarantine};
+use ottla_storage::remote::format::{MANIFEST, ObjectId, Stored, TOMBSTONE, TOPICS, folder_of};
+use ottla_storage::remote::identity::IDENTITY_KEY;
+use ottla_storage::remote::point::RestorePoint;
 use serde::{Deserialize, Serialize};
 
-use crate::client::CallError;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::store::StoreError;
 use crate::peers::peer_call::{BackupCall, PeerCall, PeerReply};
-use crate::remote::bucket::{Bucket, RemoteCause, RemoteError, split_damage};
-use crate::remote::catalog::Catalog;
-use crate::remote::deletion::{KeptRevisions, PointRetention, Quarantine};
-use crate::remote::format::{MANIFEST, ObjectId, Stored, TOMBSTONE, TOPICS, folder_of};
-use crate::remote::identity::IDENTITY_KEY;
-use crate::remote::point::RestorePoint;
 use crate::tiers::tiering::garbage::FULL_SWEEP_EVERY;
 use crate::tiers::tiering::{TierError, Tiering, backup_switch};
-use crate::types::cold::ColdCollect;
-use crate::types::{TopicId, TopicIdPartition};
 
 const LOG_TARGET: &str = "ottla::broker::tiering";
 

@@ -1,15 +1,16 @@
 //! At most once in a sweep, one broker thins out the old restore points. `remote/deletion` decides which stay.
 
-use crate::env::Env;
-use crate::env::clock::Clock;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::bound::Bound;
+use ottla_storage::remote::bucket::{Bucket, RemoteError, split_damage};
+use ottla_storage::remote::catalog::Catalog;
+use ottla_storage::remote::deletion::Thinning;
+use ottla_storage::remote::point::{PointId, RestorePoint};
+use ottla_storage::remote::thinning::{NextKept, ThinningStep};
+
 use crate::peers::peer_call::{BackupCall, PeerReply};
-use crate::remote::bucket::{Bucket, RemoteError, split_damage};
-use crate::remote::catalog::Catalog;
-use crate::remote::deletion::Thinning;
-use crate::remote::point::{PointId, RestorePoint};
-use crate::remote::thinning::{NextKept, ThinningStep};
 use crate::tiers::tiering::{TierError, Tiering};
-use crate::types::bound::Bound;
 
 /// What one sweep may thin out.
 #[derive(Clone, Copy)]

@@ -7,26 +7,26 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use ottla_base::env::clock::Clock;
+use ottla_base::env::{Branches, Env};
+use ottla_base::types::Offset;
+use ottla_base::types::bound::{Bound, Work};
 use ottla_base::warn;
+use ottla_storage::log::parallel::try_each;
+use ottla_storage::partition::fetch::FetchError;
+use ottla_storage::partition::upload::{LocalBatches, LocalLog};
+use ottla_storage::remote::block::{RemoteBlock, RemoteIndex, SegmentFooter};
+use ottla_storage::remote::bucket::{REWRITE_INTERVAL, split_damage};
+use ottla_storage::remote::format::{Stored, folder_of};
+use ottla_storage::remote::identity::IDENTITY_KEY;
+use ottla_storage::remote::manifest::{Manifest, RemoteSegment};
+use ottla_storage::remote::writer::ObjectWriter;
 
-use crate::env::clock::Clock;
-use crate::env::{Branches, Env};
-use crate::log::parallel::try_each;
-use crate::partition::fetch::FetchError;
-use crate::partition::upload::{LocalBatches, LocalLog};
-use crate::remote::block::{RemoteBlock, RemoteIndex, SegmentFooter};
-use crate::remote::bucket::{REWRITE_INTERVAL, split_damage};
-use crate::remote::format::{Stored, folder_of};
-use crate::remote::identity::IDENTITY_KEY;
-use crate::remote::manifest::{Manifest, RemoteSegment};
-use crate::remote::writer::ObjectWriter;
 use crate::tiers::tiering::leader::{Claim, LedManifest};
 use crate::tiers::tiering::schedule::{
     KeptCopy, closed_end, eager_bytes, is_copy_outdated, rewrites_max, segment_bytes_max,
 };
 use crate::tiers::tiering::{TierError, Tiering};
-use crate::types::Offset;
-use crate::types::bound::{Bound, Work};
 
 const LOG_TARGET: &str = "ottla::broker::tiering";
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_storage::remote::point::RestorePoint;
 use serde::{Deserialize, Serialize};
 
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::remote::point::RestorePoint;
 use crate::tiers::tiering::{TierError, Tiering};
 
 const POINTS_MAX: usize = 10;

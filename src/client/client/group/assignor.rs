@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use ottla_base::types::cold::{ColdCollect, ColdSort};
+use ottla_protocol::messages::consumer_protocol_assignment::{self, ConsumerProtocolAssignment};
+use ottla_protocol::messages::consumer_protocol_subscription::ConsumerProtocolSubscription;
+use ottla_protocol::wire::reader::Reader;
+use ottla_protocol::wire::writer::Writer;
+use ottla_protocol::wire::{DecodeError, EncodeError, Message, Text};
 
 use super::Assignment;
-use crate::protocol::messages::consumer_protocol_assignment::{self, ConsumerProtocolAssignment};
-use crate::protocol::messages::consumer_protocol_subscription::ConsumerProtocolSubscription;
-use crate::protocol::wire::reader::Reader;
-use crate::protocol::wire::writer::Writer;
-use crate::protocol::wire::{DecodeError, EncodeError, Message, Text};
-use crate::types::cold::{ColdCollect, ColdSort};
 
 /// The name of this assignor in JoinGroup.
 pub const RANGE: &str = "range";

@@ -8,6 +8,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::Instant;
+use ottla_base::types::cold::ColdCollect;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::heartbeat_request::HeartbeatRequest;
+use ottla_protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
+use ottla_protocol::messages::join_group_response::JoinGroupResponse;
+use ottla_protocol::messages::leave_group_request::{LeaveGroupRequest, MemberIdentity};
+use ottla_protocol::messages::sync_group_request::{SyncGroupRequest, SyncGroupRequestAssignment};
+use ottla_protocol::wire::Text;
+
 use super::assignor::{
     RANGE, Subscriber, assign_ranges, decode_assignment, decode_subscription, encode_assignment,
     encode_subscription,
@@ -16,17 +28,6 @@ use super::{Assignment, Committer};
 use crate::client::consumer::{ConsumedRecord, Consumer};
 use crate::client::offsets::{PartitionOffsets, Position};
 use crate::client::{CallError, Client, Topic, check_error_code};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::heartbeat_request::HeartbeatRequest;
-use crate::protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
-use crate::protocol::messages::join_group_response::JoinGroupResponse;
-use crate::protocol::messages::leave_group_request::{LeaveGroupRequest, MemberIdentity};
-use crate::protocol::messages::sync_group_request::{SyncGroupRequest, SyncGroupRequestAssignment};
-use crate::protocol::wire::Text;
-use crate::types::Instant;
-use crate::types::cold::ColdCollect;
 
 const PROTOCOL_TYPE: &str = "consumer";
 const SESSION_TIMEOUT_MS: i32 = 10_000;

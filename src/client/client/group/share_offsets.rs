@@ -2,18 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use crate::client::offsets::PartitionOffsets;
-use crate::client::{CallError, Client, Topic, check_error_code};
-use crate::env::Env;
-use crate::protocol::messages::alter_share_group_offsets_request::{
+use ottla_base::env::Env;
+use ottla_protocol::messages::alter_share_group_offsets_request::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition,
     AlterShareGroupOffsetsRequestTopic,
 };
-use crate::protocol::messages::describe_share_group_offsets_request::{
+use ottla_protocol::messages::describe_share_group_offsets_request::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup,
 };
-use crate::protocol::messages::describe_share_group_offsets_response::DescribeShareGroupOffsetsResponseGroup;
-use crate::protocol::wire::Text;
+use ottla_protocol::messages::describe_share_group_offsets_response::DescribeShareGroupOffsetsResponseGroup;
+use ottla_protocol::wire::Text;
+
+use crate::client::offsets::PartitionOffsets;
+use crate::client::{CallError, Client, Topic, check_error_code};
 
 /// How far a share group has come in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::protocol::messages::metadata_response::MetadataResponseTopic;
-use crate::protocol::messages::streams_group_describe_response::{DescribedGroup, Member};
-use crate::protocol::wire::Text;
-use crate::types::cold::{ColdCollect, ColdFromIter};
+use ottla_base::types::cold::{ColdCollect, ColdFromIter};
+use ottla_protocol::messages::metadata_response::MetadataResponseTopic;
+use ottla_protocol::messages::streams_group_describe_response::{DescribedGroup, Member};
+use ottla_protocol::wire::Text;
 
 /// The source and repartition topics of each subtopology.
 pub struct Inputs<'a>(BTreeMap<&'a Text, Vec<&'a Text>>);

@@ -5,7 +5,28 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_base::env::Env;
+use ottla_base::env::net::{Conn, Listener, Net};
+use ottla_base::types::Offset;
 use ottla_os::TokioEnv;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::frame::{RequestFrame, encode_response};
+use ottla_protocol::messages::api_versions_response::{ApiVersion, ApiVersionsResponse};
+use ottla_protocol::messages::delete_topics_response::{
+    DeletableTopicResult, DeleteTopicsResponse,
+};
+use ottla_protocol::messages::fetch_request::FetchTopic;
+use ottla_protocol::messages::fetch_response::{
+    FetchResponse, FetchableTopicResponse, PartitionData,
+};
+use ottla_protocol::messages::metadata_request::MetadataRequest;
+use ottla_protocol::messages::metadata_response::{
+    MetadataResponse, MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
+};
+use ottla_protocol::messages::response_header::ResponseHeader;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use ottla_protocol::wire::writer::Writer;
+use ottla_protocol::wire::{Message, Records};
 use ottla_testkit::memory::MemoryEnv;
 use ottla_testkit::memory::net::MemoryConn;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -13,27 +34,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::*;
 use crate::client::consumer::Consumer;
 use crate::client::{Client, ClientOptions};
-use crate::env::Env;
-use crate::env::net::{Conn, Listener, Net};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::frame::{RequestFrame, encode_response};
-use crate::protocol::messages::api_versions_response::{ApiVersion, ApiVersionsResponse};
-use crate::protocol::messages::delete_topics_response::{
-    DeletableTopicResult, DeleteTopicsResponse,
-};
-use crate::protocol::messages::fetch_request::FetchTopic;
-use crate::protocol::messages::fetch_response::{
-    FetchResponse, FetchableTopicResponse, PartitionData,
-};
-use crate::protocol::messages::metadata_request::MetadataRequest;
-use crate::protocol::messages::metadata_response::{
-    MetadataResponse, MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
-};
-use crate::protocol::messages::response_header::ResponseHeader;
-use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
-use crate::protocol::wire::writer::Writer;
-use crate::protocol::wire::{Message, Records};
-use crate::types::Offset;
 
 const HOST: &str = "127.0.0.1";
 /// The id of a broker is also its port.

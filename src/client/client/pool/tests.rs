@@ -1,14 +1,13 @@
 //! The pool of a node, against addresses that lead to the wrong one.
 
+use ottla_base::env::Task;
 use ottla_os::TokioEnv;
+use ottla_protocol::messages::api_versions_request::ApiVersionsRequest;
 use ottla_testkit::fake_node::{self, CLUSTER, Kind};
-use ottla_testkit::memory::MemoryEnv;
 use ottla_testkit::memory::clock::ManualClock;
-use ottla_testkit::memory::settle;
+use ottla_testkit::memory::{MemoryEnv, settle};
 
 use super::*;
-use crate::env::Task;
-use crate::protocol::messages::api_versions_request::ApiVersionsRequest;
 
 const PORT: u16 = 9092;
 

@@ -1,12 +1,11 @@
 //! One batch of a producer, and its outcome.
 
 use bytes::Bytes;
-
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::produce_response::PartitionProduceResponse;
-use crate::protocol::records::build::Producer as Origin;
-use crate::protocol::wire::Text;
-use crate::types::{Offset, TopicId};
+use ottla_base::types::{Offset, TopicId};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::produce_response::PartitionProduceResponse;
+use ottla_protocol::records::build::Producer as Origin;
+use ottla_protocol::wire::Text;
 
 /// The outcome of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,6 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use ottla_protocol::records::record::Record;
 use serde::{Deserialize, Serialize};
 
 use super::history::{Earlier, History, OriginRun};
@@ -15,11 +20,6 @@ use super::{PAGE_RECORDS, Scan};
 use crate::client::consumer::ConsumedRecord;
 use crate::client::offsets::Position;
 use crate::client::{CallError, Client, Topic};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
-use crate::protocol::records::record::Record;
 
 /// An entry must outlast its letters.
 const OPTIONS: &[(&str, &str)] =
@@ -343,8 +343,9 @@ pub(super) fn runs(offsets: impl Iterator<Item = i64>) -> Vec<Range<i64>> {
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::types::{Offset, TopicId};
+
     use super::*;
-    use crate::types::{Offset, TopicId};
 
     #[test]
     fn the_first_claim_wins_and_its_repetition_changes_nothing() {

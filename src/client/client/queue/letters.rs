@@ -2,16 +2,17 @@
 
 use std::collections::VecDeque;
 
+use ottla_base::env::Env;
+use ottla_base::types::TopicId;
+use ottla_protocol::queue::header;
+use ottla_protocol::records::record::Record;
+
 use super::history::Earlier;
 use super::journal::Journal;
 use super::{Outcome, Scan, ScannedRecord};
 use crate::client::consumer::ConsumedRecord;
 use crate::client::offsets::{Isolation, Position};
 use crate::client::{CallError, Client, Topic};
-use crate::env::Env;
-use crate::protocol::queue::header;
-use crate::protocol::records::record::Record;
-use crate::types::TopicId;
 
 #[derive(Clone, Debug)]
 #[non_exhaustive]

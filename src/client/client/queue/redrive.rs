@@ -11,6 +11,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use bytes::Bytes;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::ProducerId;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::init_producer_id_request::InitProducerIdRequest;
+use ottla_protocol::queue::header;
+use ottla_protocol::records::batch::HEADER_BYTES;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+use ottla_protocol::records::compression::{Codec, Compression};
 
 use super::history::OriginRun;
 use super::journal::{Claim, Entry, runs};
@@ -18,15 +27,6 @@ use super::letters::{DeadLetter, DeadLetters, Obstacle};
 use super::{PAGE_RECORDS, Scan};
 use crate::client::offsets::Position;
 use crate::client::{CallError, Client, Topic, admin, check_error_code};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::init_producer_id_request::InitProducerIdRequest;
-use crate::protocol::queue::header;
-use crate::protocol::records::batch::HEADER_BYTES;
-use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
-use crate::protocol::records::compression::{Codec, Compression};
-use crate::types::ProducerId;
 
 const BATCH_BYTES_MAX: usize = 512 << 10;
 /// Each is tried if the one before gives too large a batch. The topic may have taken the record only compressed.

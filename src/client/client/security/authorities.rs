@@ -4,10 +4,9 @@ use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
-
-use crate::env::Env;
-use crate::env::disk::Disk;
-use crate::security::tls::FILE_BYTES_MAX;
+use ottla_base::env::Env;
+use ottla_base::env::disk::Disk;
+use ottla_security::tls::FILE_BYTES_MAX;
 
 const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 const END: &str = "-----END CERTIFICATE-----";

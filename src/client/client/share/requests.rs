@@ -3,20 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::types::TopicIdPartition;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::share_acknowledge_request::{
+    AcknowledgePartition, AcknowledgeTopic, AcknowledgementBatch, ShareAcknowledgeRequest,
+};
+use ottla_protocol::messages::share_fetch_request::{
+    FetchPartition, FetchTopic, ForgottenTopic, ShareFetchRequest,
+};
+use ottla_protocol::messages::share_fetch_response::ShareFetchResponse;
+use ottla_protocol::wire::Text;
+
 use super::{Acknowledge, GIVE_BACK};
 use crate::client::pool::{Address, ConnectionPool};
 use crate::client::{CallError, check_error_code};
-use crate::env::Env;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::share_acknowledge_request::{
-    AcknowledgePartition, AcknowledgeTopic, AcknowledgementBatch, ShareAcknowledgeRequest,
-};
-use crate::protocol::messages::share_fetch_request::{
-    FetchPartition, FetchTopic, ForgottenTopic, ShareFetchRequest,
-};
-use crate::protocol::messages::share_fetch_response::ShareFetchResponse;
-use crate::protocol::wire::Text;
-use crate::types::TopicIdPartition;
 
 const PURPOSE: &str = "share";
 const FETCH_BYTES_MAX: i32 = 16 << 20;

@@ -11,16 +11,16 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::{Instant, NodeId, TopicIdPartition};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::messages::share_fetch_response::ShareFetchResponse;
 use tokio::sync::{Mutex, oneshot};
 
 use super::GIVE_BACK;
 use super::requests::{Acknowledgements, Demand, Requests};
 use crate::client::{CallError, Client};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::protocol::api::ApiKey;
-use crate::protocol::messages::share_fetch_response::ShareFetchResponse;
-use crate::types::{Instant, NodeId, TopicIdPartition};
 
 /// An offer stands for this part of its lock.
 const OFFER_DIVISOR: u32 = 4;

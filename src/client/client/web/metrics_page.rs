@@ -11,9 +11,8 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Response, StatusCode};
 use hyper_util::rt::TokioIo;
-
-use crate::env::clock::Clock;
-use crate::env::net::{Conn, Listener};
+use ottla_base::env::clock::Clock;
+use ottla_base::env::net::{Conn, Listener};
 
 /// Connections are served one after another, so a peer that sends nothing must not keep its turn.
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(2);

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::security::acl::{
+use ottla_security::acl::{
     Acl, AclFilter, Operation, PatternType, Permission, ResourceType, WILDCARD,
 };
 

@@ -1,11 +1,13 @@
+use std::sync::Arc;
+
+use ottla_base::types::TopicId;
+use ottla_protocol::messages::alter_partition_request::TopicData as Requested;
+use ottla_protocol::messages::partition_record::PartitionRecord;
+use ottla_protocol::messages::topic_record::TopicRecord;
+use ottla_protocol::wire::Text;
+
 use super::*;
 use crate::controller::testing::{TestController, broker};
-use crate::protocol::messages::alter_partition_request::TopicData as Requested;
-use crate::protocol::messages::partition_record::PartitionRecord;
-use crate::protocol::messages::topic_record::TopicRecord;
-use crate::protocol::wire::Text;
-use crate::types::TopicId;
-use std::sync::Arc;
 
 const TOPIC: TopicId = TopicId([7; 16]);
 
@@ -113,7 +115,7 @@ fn who_is_away_does_not_join_but_may_stay() {
     for (fenced, in_controlled_shutdown) in [(true, false), (false, true)] {
         for (away, error) in [(2, ErrorCode::None), (3, ErrorCode::IneligibleReplica)] {
             let mut controller = controller();
-            let registration = crate::metadata::image::BrokerRegistration {
+            let registration = ottla_metadata::image::BrokerRegistration {
                 fenced,
                 in_controlled_shutdown,
                 ..broker(away)
@@ -169,7 +171,7 @@ fn a_proposal_that_was_refused_is_not_accepted_later() {
 
 #[test]
 fn a_leader_that_recovers_is_alone_in_sync() {
-    use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
+    use ottla_protocol::messages::partition_change_record::PartitionChangeRecord;
     let mut controller = controller();
     let (isr, leader_recovery_state) = (Some(vec![1]), 1);
     let unclean = PartitionChangeRecord {

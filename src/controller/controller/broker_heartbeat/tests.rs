@@ -1,11 +1,12 @@
+use ottla_base::types::LeaderEpoch;
+use ottla_protocol::messages::alter_partition_request::{
+    AlterPartitionRequest, BrokerState, PartitionData, TopicData,
+};
+use ottla_storage::directory::health::Health;
+
 use super::*;
 use crate::controller::sessions::Presence;
 use crate::controller::testing::TestController;
-use crate::directory::health::Health;
-use crate::protocol::messages::alter_partition_request::{
-    AlterPartitionRequest, BrokerState, PartitionData, TopicData,
-};
-use crate::types::LeaderEpoch;
 
 mod counts;
 

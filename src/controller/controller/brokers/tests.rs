@@ -1,14 +1,15 @@
+use ottla_base::types::{IncarnationId, LeaderEpoch};
+use ottla_metadata::record::MetadataVersion;
+use ottla_metadata::topic::{DIRECTORY_UNASSIGNED, LeaderRecoveryState, PartitionRegistration};
+use ottla_protocol::messages::allocate_producer_ids_request::AllocateProducerIdsRequest;
+use ottla_protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
+use ottla_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
+use ottla_protocol::messages::feature_level_record::FeatureLevelRecord;
+use ottla_protocol::messages::partition_change_record::PartitionChangeRecord;
+use ottla_protocol::wire::Text;
+
 use super::*;
 use crate::controller::testing::TestController;
-use crate::metadata::record::MetadataVersion;
-use crate::metadata::topic::{DIRECTORY_UNASSIGNED, LeaderRecoveryState, PartitionRegistration};
-use crate::protocol::messages::allocate_producer_ids_request::AllocateProducerIdsRequest;
-use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
-use crate::protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
-use crate::protocol::messages::feature_level_record::FeatureLevelRecord;
-use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
-use crate::protocol::wire::Text;
-use crate::types::{IncarnationId, LeaderEpoch};
 
 const ME: NodeId = NodeId(1);
 
@@ -23,8 +24,8 @@ fn controller() -> TestController {
     let request =
         CreateTopicsRequest { topics: topics.to_vec(), timeout_ms: 1, validate_only: false };
     controller.handle(&request);
-    let record = crate::protocol::messages::config_record::ConfigRecord {
-        resource_type: crate::metadata::image::ConfigResource::TOPIC,
+    let record = ottla_protocol::messages::config_record::ConfigRecord {
+        resource_type: ottla_metadata::image::ConfigResource::TOPIC,
         resource_name: Text::new("relaxed"),
         name: Text::new("flush.messages"),
         value: Some(Text::new("1000")),
@@ -185,7 +186,7 @@ fn a_later_restore_of_the_same_point_hands_out_other_producer_ids() {
     let first_blocks = |delay_secs| {
         let mut controller = controller();
         let restored = [("restore.producer.id.min".into(), "5000".into())];
-        let cluster = crate::metadata::image::ConfigResource::all_brokers();
+        let cluster = ottla_metadata::image::ConfigResource::all_brokers();
         controller.image.configs.insert(cluster, std::sync::Arc::new(restored.into()));
         controller.image.next_producer_id = 5000;
         controller.pass(delay_secs);

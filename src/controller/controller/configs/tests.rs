@@ -1,11 +1,12 @@
 //! Codes and words as a real Kafka 4.4.0 gave them.
 
+use ottla_base::types::steps;
+use ottla_protocol::messages::alter_configs_request as replacing;
+use ottla_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
+use ottla_protocol::messages::incremental_alter_configs_request::AlterConfigsResource;
+
 use super::*;
 use crate::controller::testing::TestController;
-use crate::protocol::messages::alter_configs_request as replacing;
-use crate::protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
-use crate::protocol::messages::incremental_alter_configs_request::AlterConfigsResource;
-use crate::types::steps;
 
 const TOPIC: i8 = ConfigResource::TOPIC;
 const BROKER: i8 = ConfigResource::BROKER;

@@ -15,20 +15,20 @@ use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::{DynEnv, DynTask};
+use ottla_base::env::net::Net;
+use ottla_base::env::{Env, Task};
+use ottla_base::types::address::format_address;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::retry_warning::RetryWarning;
+use ottla_base::types::{BrokerEpoch, NodeId};
 use ottla_base::warn;
+use ottla_client::client::pool::{Address, ConnectionPool, Peer};
+use ottla_metadata::image::{Endpoint, MetadataImage};
 use tokio::sync::mpsc;
 
-use crate::client::pool::{Address, ConnectionPool, Peer};
 use crate::controller::heartbeat_connections::{BrokerProcess, HeartbeatConnections};
-use crate::env::clock::Clock;
-use crate::env::erased::{DynEnv, DynTask};
-use crate::env::net::Net;
-use crate::env::{Env, Task};
-use crate::metadata::image::{Endpoint, MetadataImage};
-use crate::types::address::format_address;
-use crate::types::cold::ColdCollect;
-use crate::types::retry_warning::RetryWarning;
-use crate::types::{BrokerEpoch, NodeId};
 
 #[cfg(test)]
 mod tests;

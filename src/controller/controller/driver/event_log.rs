@@ -1,12 +1,11 @@
 //! Logs the changes of the cluster as this node learns of them. Every node does, so the log of any survivor tells
 //! what happened.
 
+use ottla_base::types::{Instant, NodeId};
 use ottla_base::{enabled, event, info};
+use ottla_metadata::events::{self, Event, Subject};
+use ottla_metadata::image::MetadataImage;
 use tracing::Level;
-
-use crate::metadata::events::{self, Event, Subject};
-use crate::metadata::image::MetadataImage;
-use crate::types::{Instant, NodeId};
 
 /// The lines that may come at once. Beyond them, events of the same kind share a line.
 const BURST_LINES: usize = 100;

@@ -5,18 +5,17 @@ use std::pin::pin;
 use std::sync::OnceLock;
 use std::task::{self, Wake, Waker};
 
+use ottla_metadata::record::MetadataVersion;
+use ottla_metadata::topic::Topic;
 use ottla_os::TokioEnv;
-use ottla_testkit::memory::settle;
-use ottla_testkit::memory::{MemoryDisk, MemoryEnv};
+use ottla_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
+use ottla_protocol::messages::no_op_record::NoOpRecord;
+use ottla_protocol::wire::Text;
+use ottla_testkit::memory::{MemoryDisk, MemoryEnv, settle};
 
 use super::*;
 use crate::controller::snapshot_generator::write_snapshot;
 use crate::controller::testing::TestController;
-use crate::metadata::record::MetadataVersion;
-use crate::metadata::topic::Topic;
-use crate::protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
-use crate::protocol::messages::no_op_record::NoOpRecord;
-use crate::protocol::wire::Text;
 
 const DIR: &str = "/data";
 
@@ -44,7 +43,7 @@ async fn try_start_with(
 }
 
 fn directory_and_options(env: &MemoryEnv) -> (Flusher, Options) {
-    use crate::env::disk::Disk;
+    use ottla_base::env::disk::Disk;
     env.disk().create_dir_all(Path::new(DIR)).unwrap();
     let directory_id = DirectoryId([101; 16]);
     let flusher = Flusher::start(&env.erased(), Path::new(DIR), directory_id);
@@ -108,7 +107,7 @@ async fn start_node_with(env: &MemoryEnv, incarnation: u8, set: impl FnOnce(&mut
     Node { started, flusher, epoch }
 }
 
-use crate::types::{DirectoryId, NodeId, TopicId};
+use ottla_base::types::{DirectoryId, NodeId, TopicId};
 
 impl Node {
     async fn create(&self, name: &str) -> i16 {
@@ -288,7 +287,7 @@ async fn who_waits_for_a_flush_is_woken_after_the_log_knows_of_it() {
 #[tokio::test]
 async fn a_log_of_other_voters_is_not_led() {
     let env = memory_env();
-    use crate::env::disk::Disk;
+    use ottla_base::env::disk::Disk;
     env.disk().create_dir_all(Path::new(DIR)).unwrap();
     let key = ReplicaKey { id: NodeId(2), directory: Some(DirectoryId([50; 16])) };
     let other = Voter { key, endpoints: vec![], kraft_versions: 0..=1 };
@@ -307,8 +306,8 @@ async fn a_log_of_other_voters_is_not_led() {
 /// A Kafka that led before may have died in the middle of one.
 #[tokio::test]
 async fn a_transaction_that_was_left_open_is_aborted_before_anything_else() {
-    use crate::protocol::messages::begin_transaction_record::BeginTransactionRecord;
-    use crate::protocol::messages::topic_record::TopicRecord;
+    use ottla_protocol::messages::begin_transaction_record::BeginTransactionRecord;
+    use ottla_protocol::messages::topic_record::TopicRecord;
     let env = memory_env();
     let node = start_node(&env, 1).await;
     assert_eq!(node.create("whole").await, 0);

@@ -1,8 +1,9 @@
 //! Codes and words as Kafka gives them.
 
+use ottla_base::types::{DirectoryId, NodeId};
+
 use super::*;
 use crate::controller::testing::TestController;
-use crate::types::{DirectoryId, NodeId};
 
 /// Three brokers, of which 3 has failed. Broker 2 leads `t` instead, and the first partition of `lone` has
 /// no leader.

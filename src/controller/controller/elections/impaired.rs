@@ -2,16 +2,17 @@
 //!
 //! An impaired replica has lost nothing, so it still leads where no other can.
 
+use ottla_base::types::NodeId;
+use ottla_metadata::image::BrokerRegistration;
+use ottla_metadata::topic::PartitionRegistration;
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::partition_change_record::PartitionChangeRecord;
+use ottla_storage::directory::health::Health;
+
 use super::{BrokerPresence, KEEPS_REPLICAS, TopicElections};
 use crate::controller::partition_change::{Election, Target};
 use crate::controller::reports::BrokerReport;
 use crate::controller::sessions::Presence;
-use crate::directory::health::Health;
-use crate::metadata::image::BrokerRegistration;
-use crate::metadata::topic::PartitionRegistration;
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
-use crate::types::NodeId;
 
 impl BrokerPresence<'_> {
     /// `report` is newer than the session of `broker`.

@@ -1,22 +1,23 @@
 //! The value that a topic gets, and that each value of an operator replaces it.
 
+use ottla_protocol::messages::alter_configs_request::{self, AlterConfigsRequest};
+use ottla_protocol::messages::alter_partition_reassignments_request::{
+    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
+};
+use ottla_protocol::messages::alter_partition_request::{
+    AlterPartitionRequest, BrokerState, PartitionData, TopicData,
+};
+use ottla_protocol::messages::config_record::ConfigRecord;
+use ottla_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
+use ottla_protocol::messages::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
+use ottla_protocol::wire::Text;
+
 use super::*;
 use crate::controller::features;
 use crate::controller::replication_factor::{FewReplicas, few_replicas};
 use crate::controller::testing::TestController;
-use crate::protocol::messages::alter_configs_request::{self, AlterConfigsRequest};
-use crate::protocol::messages::alter_partition_reassignments_request::{
-    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
-};
-use crate::protocol::messages::alter_partition_request::{
-    AlterPartitionRequest, BrokerState, PartitionData, TopicData,
-};
-use crate::protocol::messages::config_record::ConfigRecord;
-use crate::protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
-use crate::protocol::messages::incremental_alter_configs_request::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
-};
-use crate::protocol::wire::Text;
 
 /// As its first controller, of any release, has left a cluster whose files say `stored`.
 fn cluster(brokers: i32, stored: &str) -> TestController {

@@ -1,12 +1,13 @@
 //! Codes and words as Kafka gives them.
 
-use super::*;
-use crate::controller::testing::TestController;
-use crate::protocol::messages::alter_partition_reassignments_request::ReassignableTopic;
-use crate::protocol::messages::alter_partition_request::{
+use ottla_base::types::DirectoryId;
+use ottla_protocol::messages::alter_partition_reassignments_request::ReassignableTopic;
+use ottla_protocol::messages::alter_partition_request::{
     AlterPartitionRequest, BrokerState, PartitionData, TopicData,
 };
-use crate::types::DirectoryId;
+
+use super::*;
+use crate::controller::testing::TestController;
 
 fn nodes(ids: &[i32]) -> Vec<NodeId> {
     ids.iter().copied().map(NodeId).collect()

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use ottla_config::config::layers::{Origin, Setting};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::controller_registration_request::ControllerRegistrationRequest;
+use ottla_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
+use ottla_protocol::wire::Text;
+
 use super::*;
-use crate::config::layers::{Origin, Setting};
 use crate::controller::features;
 use crate::controller::testing::TestController;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::controller_registration_request::ControllerRegistrationRequest;
-use crate::protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
-use crate::protocol::wire::Text;
 
 fn cluster(brokers: i32) -> TestController {
     let mut controller = TestController::with_brokers(brokers);

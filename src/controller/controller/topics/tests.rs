@@ -1,14 +1,15 @@
 //! Codes and words as a real Kafka 4.4.0 gave them.
 
-use super::*;
-use crate::controller::testing::TestController;
-use crate::protocol::messages::create_partitions_request::{
+use ottla_base::types::{DirectoryId, NodeId, TopicId, steps};
+use ottla_protocol::messages::create_partitions_request::{
     CreatePartitionsAssignment, CreatePartitionsRequest, CreatePartitionsTopic,
 };
-use crate::protocol::messages::create_topics_request::{
+use ottla_protocol::messages::create_topics_request::{
     CreatableReplicaAssignment, CreatableTopicConfig,
 };
-use crate::types::{DirectoryId, NodeId, TopicId, steps};
+
+use super::*;
+use crate::controller::testing::TestController;
 
 fn topic(name: &str, num_partitions: i32, replication_factor: i16) -> CreatableTopic {
     let name = Text::new(name);

@@ -1,9 +1,10 @@
 //! Codes and words as Kafka gives them.
 
+use ottla_base::types::NodeId;
+
 use super::*;
 use crate::controller::testing::TestController;
 use crate::quorum::raft::voter_changes::{KRaftVersion, UpgradeError};
-use crate::types::NodeId;
 
 fn update(controller: &mut TestController, updates: &[(&str, i16, i8)]) -> (i16, String) {
     let key = |&(name, max_version_level, upgrade_type): &(&str, i16, i8)| FeatureUpdateKey {

@@ -3,20 +3,20 @@
 use std::io;
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::{Instant, Offset};
 use ottla_base::warn;
+use ottla_protocol::records::batch::Batch;
+use ottla_storage::directory::flusher::Flusher;
+use ottla_storage::directory::reserve::ReserveUse;
+use ottla_storage::log::append::AppendError;
+use ottla_storage::log::write_error::{WriteError, is_out_of_resources};
+use ottla_storage::log::{Log, checkpoint};
 
-use crate::directory::flusher::Flusher;
-use crate::directory::reserve::ReserveUse;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
-use crate::log::append::AppendError;
-use crate::log::write_error::{WriteError, is_out_of_resources};
-use crate::log::{Log, checkpoint};
-use crate::protocol::records::batch::Batch;
 use crate::quorum::driver::open::io_error;
 use crate::quorum::driver::{Quorum, QuorumError, Replica, Shared};
-use crate::types::{Instant, Offset};
 
 /// Without any reserve left, the write is tried again after this pause.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

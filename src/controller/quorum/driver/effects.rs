@@ -6,14 +6,14 @@
 
 use std::sync::Arc;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::{Instant, LeaderEpoch, NodeId, Offset};
 use ottla_base::{error, info};
+use ottla_storage::log::truncate::TruncateError;
+use ottla_storage::log::{Log, atomic_write};
 
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
-use crate::log::Log;
-use crate::log::atomic_write;
-use crate::log::truncate::TruncateError;
 use crate::quorum::driver::error::QuorumError;
 use crate::quorum::driver::open::io_error;
 use crate::quorum::driver::{
@@ -22,7 +22,6 @@ use crate::quorum::driver::{
 use crate::quorum::raft::Effect;
 use crate::quorum::snapshot::{self, SnapshotId};
 use crate::quorum::state::{self, QuorumState};
-use crate::types::{Instant, LeaderEpoch, NodeId, Offset};
 
 impl Shared {
     /// Passes an event to the replica, and executes the effects up to the first one that takes time.

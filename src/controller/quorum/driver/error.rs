@@ -4,18 +4,19 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::directory::flusher::DirectoryOffline;
-use crate::log::append::AppendError;
-use crate::log::read::{OffsetOutOfRange, ReadError};
-use crate::log::recovery::OpenError;
-use crate::log::write_error::{is_out_of_resources, is_too_many_open_files};
-use crate::protocol::records::batch::BatchError;
+use ottla_base::types::{LeaderEpoch, Offset};
+use ottla_protocol::records::batch::BatchError;
+use ottla_storage::directory::flusher::DirectoryOffline;
+use ottla_storage::log::append::AppendError;
+use ottla_storage::log::read::{OffsetOutOfRange, ReadError};
+use ottla_storage::log::recovery::OpenError;
+use ottla_storage::log::write_error::{is_out_of_resources, is_too_many_open_files};
+
 use crate::quorum::control::ControlError;
 use crate::quorum::driver::mismatch::Mismatch;
 use crate::quorum::snapshot::{SnapshotError, SnapshotId};
 use crate::quorum::state::StateError;
 use crate::quorum::voters::ReplicaKey;
-use crate::types::{LeaderEpoch, Offset};
 
 #[derive(Debug, thiserror::Error)]
 pub enum QuorumError {

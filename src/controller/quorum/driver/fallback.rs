@@ -5,16 +5,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::NodeId;
 use ottla_base::warn;
+use ottla_client::client::CallError;
+use ottla_client::client::pool::{Address, Peer};
+use ottla_protocol::api::ApiKey;
 
-use crate::client::CallError;
-use crate::client::pool::{Address, Peer};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::protocol::api::ApiKey;
 use crate::quorum::driver::{Replica, Shared};
 use crate::quorum::voters::VoterEndpoint;
-use crate::types::NodeId;
 
 #[derive(Debug, Default)]
 pub(super) struct Fallbacks {

@@ -2,14 +2,15 @@
 
 use std::collections::VecDeque;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::metrics::exposition::{Exposition, Kind, Labels, Value};
+use ottla_base::metrics::histogram::{Distribution, Histogram};
+use ottla_base::metrics::window::Window;
+use ottla_base::types::{Instant, Offset};
+
 use super::Quorum;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::metrics::exposition::{Exposition, Kind, Labels, Value};
-use crate::metrics::histogram::{Distribution, Histogram};
-use crate::metrics::window::Window;
 use crate::quorum::raft::Role;
-use crate::types::{Instant, Offset};
 
 /// Further appends are not timed.
 const UNCOMMITTED_MAX: usize = 1024;

@@ -6,20 +6,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{Instant, LeaderEpoch, NodeId, Offset};
 use ottla_base::warn;
+use ottla_client::client::pool::Peer;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::describe_cluster_request::DescribeClusterRequest;
+use ottla_protocol::records::batch::Batch;
+use ottla_storage::log::read::ReadRequest;
 
-use crate::client::pool::Peer;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::log::read::ReadRequest;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::describe_cluster_request::DescribeClusterRequest;
-use crate::protocol::records::batch::Batch;
 use crate::quorum::control::LogId;
 use crate::quorum::driver::{Quorum, Replica, Shared, read_fully};
 use crate::quorum::raft::fetch::CommittedDiverges;
-use crate::types::cold::ColdCollect;
-use crate::types::{Instant, LeaderEpoch, NodeId, Offset};
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// A peer that was not asked for so long may have been repaired.

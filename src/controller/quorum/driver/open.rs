@@ -6,24 +6,24 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::counter::Counter;
+use ottla_base::env::disk::Disk;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::{LeaderEpoch, Offset, TopicId};
 use ottla_base::warn;
+use ottla_client::client::ClientOptions;
+use ottla_client::client::pool::ConnectionPool;
+use ottla_protocol::records::batch::Batch;
+use ottla_storage::directory::error::RESTORE_ID_FILE;
+use ottla_storage::directory::flusher::{FlushFlags, Flusher};
+use ottla_storage::directory::reserve::ReserveUse;
+use ottla_storage::log::read::ReadRequest;
+use ottla_storage::log::recovery::CheckpointState;
+use ottla_storage::log::{Log, atomic_write};
 use tokio::sync::{Notify, watch};
 
-use crate::client::ClientOptions;
-use crate::client::pool::ConnectionPool;
-use crate::directory::error::RESTORE_ID_FILE;
-use crate::directory::flusher::{FlushFlags, Flusher};
-use crate::directory::reserve::ReserveUse;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::counter::Counter;
-use crate::env::disk::Disk;
-use crate::env::erased::DynEnv;
-use crate::log::Log;
-use crate::log::atomic_write;
-use crate::log::read::ReadRequest;
-use crate::log::recovery::CheckpointState;
-use crate::protocol::records::batch::Batch;
 use crate::quorum::control::{self, ControlRecord, ControlState, LogId};
 use crate::quorum::driver::error::QuorumError;
 use crate::quorum::driver::{
@@ -34,7 +34,6 @@ use crate::quorum::raft::{LogEnd, Raft};
 use crate::quorum::snapshot::{self, SnapshotContents, SnapshotId};
 use crate::quorum::state::{self, QuorumState};
 use crate::quorum::voters::VoterSet;
-use crate::types::{LeaderEpoch, Offset, TopicId};
 
 impl Quorum {
     /// Opens the replica, or creates it. If it is the only voter, it leads when this returns.

@@ -1,19 +1,19 @@
 //! Keeps what the voters say about this replica true: its addresses and versions, and with
 //! `controller.quorum.auto.join.enable` its vote.
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::LeaderEpoch;
+use ottla_base::types::retry_warning::RetryWarning;
 use ottla_base::{info, warn};
+use ottla_client::client::CallError;
+use ottla_protocol::error::ErrorCode;
 
-use crate::client::CallError;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::protocol::error::ErrorCode;
 use crate::quorum::control::ControlState;
 use crate::quorum::driver::{Options, Quorum, Shared};
 use crate::quorum::raft::voter_changes::VoterChange;
 use crate::quorum::voters::{Voter, VoterEndpoint};
 use crate::quorum::wire::voter_changes as messages;
-use crate::types::LeaderEpoch;
-use crate::types::retry_warning::RetryWarning;
 
 /// The pause between two looks, in fetch timeouts.
 const PERIOD: u32 = 3;

@@ -4,17 +4,18 @@
 
 use std::sync::Arc;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::{Instant, NodeId, Offset};
 use ottla_base::{debug, info, warn};
+use ottla_client::client::CallError;
+use ottla_client::client::pool::{Address, Peer};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::records::batch::{Batch, BatchError};
+use ottla_protocol::wire::{self as protocol, EncodeError, Records};
+use ottla_storage::log::append::AppendError;
 
-use crate::client::CallError;
-use crate::client::pool::{Address, Peer};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::log::append::AppendError;
-use crate::protocol::api::ApiKey;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::records::batch::{Batch, BatchError};
-use crate::protocol::wire::{self as protocol, EncodeError, Records};
 use crate::quorum::control::{self, LogId};
 use crate::quorum::driver::mismatch::Mismatch;
 use crate::quorum::driver::{Replica, Shared, probes};
@@ -22,7 +23,6 @@ use crate::quorum::raft::fetch::ANONYMOUS;
 use crate::quorum::raft::messages::{FetchCheck, FetchRequest, Request};
 use crate::quorum::voters::{ReplicaKey, VoterEndpoint, endpoint_named};
 use crate::quorum::wire::{self, Fetched, PeerResponse};
-use crate::types::{Instant, NodeId, Offset};
 
 /// As Kafka: how long a leader keeps a fetch that finds nothing new.
 pub const FETCH_WAIT_MAX_MS: i32 = 500;
@@ -373,9 +373,10 @@ fn check_contiguous(batches: &[Batch], mut end: Offset) -> Result<(), AppendErro
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::types::LeaderEpoch;
+    use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+
     use super::*;
-    use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
-    use crate::types::LeaderEpoch;
 
     #[test]
     fn a_fetched_batch_after_a_gap_is_refused() {

@@ -2,14 +2,15 @@
 
 use std::path::Path;
 
-use crate::env::erased::DynEnv;
-use crate::env::{Env, probe};
-use crate::log::Log;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::{Env, probe};
+use ottla_base::types::{DirectoryId, LeaderEpoch, NodeId, Offset, TopicId};
+use ottla_storage::log::Log;
+
 use crate::quorum::driver::PARTITION;
 use crate::quorum::raft::Raft;
 use crate::quorum::snapshot::SnapshotId;
 use crate::quorum::voters::ReplicaKey;
-use crate::types::{DirectoryId, LeaderEpoch, NodeId, Offset, TopicId};
 
 const TOPIC: TopicId = TopicId::METADATA;
 

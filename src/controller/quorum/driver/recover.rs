@@ -2,22 +2,23 @@
 //!
 //! Its whole log is kept, also records that it does not know to be committed: the lost voters may have had them.
 
-use crate::client::pool::Address;
-use crate::directory::flusher::Flusher;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
-use crate::log::producer_state::AppendOrigin;
-use crate::protocol::messages::describe_cluster_request::DescribeClusterRequest;
-use crate::protocol::records::build::{BatchBuilder, BatchOptions};
-use crate::protocol::records::control::ControlType;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::{LeaderEpoch, NodeId, Offset};
+use ottla_client::client::pool::Address;
+use ottla_protocol::messages::describe_cluster_request::DescribeClusterRequest;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions};
+use ottla_protocol::records::control::ControlType;
+use ottla_storage::directory::flusher::Flusher;
+use ottla_storage::log::producer_state::AppendOrigin;
+
 use crate::quorum::control;
 use crate::quorum::driver::error::QuorumError;
 use crate::quorum::driver::mismatch::CONTROLLER_ENDPOINTS;
 use crate::quorum::driver::{Options, Quorum, Shared, disk_full, probes};
 use crate::quorum::state::QuorumState;
 use crate::quorum::voters::VoterSet;
-use crate::types::{LeaderEpoch, NodeId, Offset};
 
 /// The lost voters may have led epochs that this replica has not heard of. A node that has records of these must
 /// see that they differ, so no such number is used again.

@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
 use ottla_base::warn;
+use ottla_client::client::pool::Peer;
+use ottla_protocol::messages::api_versions_request::ApiVersionsRequest;
+use ottla_protocol::wire::Text;
 
-use crate::client::pool::Peer;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::protocol::messages::api_versions_request::ApiVersionsRequest;
-use crate::protocol::wire::Text;
 use crate::quorum::driver::Shared;
 
 impl Shared {

@@ -4,11 +4,12 @@
 
 use std::io;
 
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::disk::{Disk, File, Open};
-use crate::log::deleted_files;
-use crate::log::write_error::WriteError;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::disk::{Disk, File, Open};
+use ottla_storage::log::deleted_files;
+use ottla_storage::log::write_error::WriteError;
+
 use crate::quorum::driver::error::QuorumError;
 use crate::quorum::driver::open::io_error;
 use crate::quorum::driver::{Quorum, Shared, probes};

@@ -6,35 +6,34 @@
 
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::disk::{Disk, File, Open};
+use ottla_base::env::erased::disk::DynFile;
+use ottla_base::types::{Instant, LeaderEpoch, NodeId, Offset};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::begin_quorum_epoch_request::BeginQuorumEpochRequest;
+use ottla_protocol::messages::begin_quorum_epoch_response::BeginQuorumEpochResponse;
+use ottla_protocol::messages::end_quorum_epoch_request::EndQuorumEpochRequest;
+use ottla_protocol::messages::end_quorum_epoch_response::EndQuorumEpochResponse;
+use ottla_protocol::messages::fetch_request::FetchRequest;
+use ottla_protocol::messages::fetch_response::FetchResponse;
+use ottla_protocol::messages::fetch_snapshot_request::FetchSnapshotRequest;
+use ottla_protocol::messages::fetch_snapshot_response::{self, FetchSnapshotResponse};
+use ottla_protocol::messages::vote_request::VoteRequest;
+use ottla_protocol::messages::vote_response::VoteResponse;
+use ottla_protocol::wire::Records;
+use ottla_storage::log::read::ReadRequest;
 use tokio::sync::oneshot;
 
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::disk::{Disk, File, Open};
-use crate::env::erased::disk::DynFile;
-use crate::log::read::ReadRequest;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::begin_quorum_epoch_request::BeginQuorumEpochRequest;
-use crate::protocol::messages::begin_quorum_epoch_response::BeginQuorumEpochResponse;
-use crate::protocol::messages::end_quorum_epoch_request::EndQuorumEpochRequest;
-use crate::protocol::messages::end_quorum_epoch_response::EndQuorumEpochResponse;
-use crate::protocol::messages::fetch_request::FetchRequest;
-use crate::protocol::messages::fetch_response::FetchResponse;
-use crate::protocol::messages::fetch_snapshot_request::FetchSnapshotRequest;
-use crate::protocol::messages::fetch_snapshot_response::{self, FetchSnapshotResponse};
-use crate::protocol::messages::vote_request::VoteRequest;
-use crate::protocol::messages::vote_response::VoteResponse;
-use crate::protocol::wire::Records;
 use crate::quorum::divergence::LogSummary;
 use crate::quorum::driver::peers::FETCH_WAIT_MAX_MS;
 use crate::quorum::driver::{PARTITION, Quorum, Replica, probes};
-use crate::quorum::raft::Effect;
-use crate::quorum::raft::Raft;
 use crate::quorum::raft::messages::{self, FetchCheck, Response, ResponseBody};
+use crate::quorum::raft::{Effect, Raft};
 use crate::quorum::snapshot::SnapshotId;
 use crate::quorum::voters::VoterEndpoint;
 use crate::quorum::wire;
-use crate::types::{Instant, LeaderEpoch, NodeId, Offset};
 
 /// Bytes of a file that belong into a response.
 pub struct ResponseSlice {

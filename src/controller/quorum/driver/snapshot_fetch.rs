@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
+use ottla_base::env::Env;
+use ottla_base::env::disk::Disk;
+use ottla_base::types::{DirectoryId, NodeId};
 use ottla_base::{info, warn};
+use ottla_client::client::pool::Peer;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::fetch_snapshot_request::{self, FetchSnapshotRequest};
+use ottla_protocol::wire::{Records, Text};
+use ottla_storage::log::deleted_files;
 
-use crate::client::pool::Peer;
-use crate::env::Env;
-use crate::env::disk::Disk;
-use crate::log::deleted_files;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::fetch_snapshot_request::{self, FetchSnapshotRequest};
-use crate::protocol::wire::{Records, Text};
 use crate::quorum::control::ControlState;
 use crate::quorum::driver::{Shared, probes};
 use crate::quorum::snapshot::{self, FetchedSnapshot, SnapshotDownload, SnapshotId};
-use crate::types::{DirectoryId, NodeId};
 
 impl Shared {
     pub(super) async fn fetch_snapshot(self: Arc<Self>, from: NodeId, id: SnapshotId) {

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
 use ottla_base::error;
+use ottla_base::types::Instant;
+use ottla_client::client::pool::Peer;
 
-use crate::client::pool::Peer;
-use crate::env::Env;
-use crate::env::clock::Clock;
 use crate::quorum::driver::{Quorum, Replica};
 use crate::quorum::raft::Role;
-use crate::types::Instant;
 
 /// The address may still be that of a machine that is gone, and each start waits for this.
 const ANSWER_WAIT_MAX: Duration = Duration::from_millis(500);

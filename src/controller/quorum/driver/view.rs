@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::client::pool::{Address, Peer};
-use crate::directory::condition::DiskCondition;
+use ottla_base::types::{NodeId, Offset};
+use ottla_client::client::pool::{Address, Peer};
+use ottla_storage::directory::condition::DiskCondition;
+
 use crate::quorum::driver::{Quorum, Replica, Shared};
-use crate::types::{NodeId, Offset};
 
 /// The state after the latest event.
 #[derive(Default)]

@@ -1,9 +1,9 @@
 //! Tells the operator why a voter with an empty log does not vote, and ends that wait in one case.
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
 use ottla_base::warn;
 
-use crate::env::Env;
-use crate::env::clock::Clock;
 use crate::quorum::driver::Shared;
 use crate::quorum::snapshot::SnapshotId;
 

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{Instant, LeaderEpoch, NodeId};
+
 use crate::quorum::progress::Progress;
 use crate::quorum::raft::messages::{Request, RequestError, ResponseBody, VoteRequest};
 use crate::quorum::raft::{Effect, Raft, Role, VoteTally};
 use crate::quorum::voters::ReplicaKey;
-use crate::types::cold::ColdCollect;
-use crate::types::{Instant, LeaderEpoch, NodeId};
 
 const BACKOFF_BASE_MS: u64 = 100;
 /// So many elections in a row may fail by chance.

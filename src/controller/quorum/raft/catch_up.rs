@@ -7,9 +7,10 @@
 
 use std::collections::BTreeMap;
 
+use ottla_base::types::{Instant, LeaderEpoch, NodeId, Offset};
+
 use crate::quorum::raft::messages::VoteRequest;
 use crate::quorum::raft::{Effect, Raft, Role};
-use crate::types::{Instant, LeaderEpoch, NodeId, Offset};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct CatchUp {

@@ -4,6 +4,8 @@
 //! durable up to its end. While its disk is slow it also fetches without its id, which acknowledges nothing: its
 //! broker must learn that others have taken over.
 
+use ottla_base::types::{Instant, LeaderEpoch, NodeId, Offset};
+
 use crate::quorum::control::ControlState;
 use crate::quorum::raft::messages::{
     FetchCheck, FetchRequest, Request, RequestError, Response, ResponseBody,
@@ -11,7 +13,6 @@ use crate::quorum::raft::messages::{
 use crate::quorum::raft::{Effect, LogEnd, Raft, Role};
 use crate::quorum::snapshot::SnapshotId;
 use crate::quorum::voters::ReplicaKey;
-use crate::types::{Instant, LeaderEpoch, NodeId, Offset};
 
 /// The sender of a fetch that no leader counts.
 pub(crate) const ANONYMOUS: ReplicaKey = ReplicaKey { id: NodeId(-1), directory: None };

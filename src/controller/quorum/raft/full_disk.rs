@@ -3,8 +3,9 @@
 //! It still votes, and it stands for election after a delay: the disks of the others may be full too, and
 //! deleting a topic needs a leader.
 
+use ottla_base::types::Instant;
+
 use crate::quorum::raft::{Raft, Role};
-use crate::types::Instant;
 
 /// How long a leader stays that was short of space at its election already, in fetch timeouts.
 const FULL_LEADER_TERM: u32 = 30;

@@ -1,9 +1,10 @@
 //! The messages between replicas of the quorum, without their encoding.
 
-use crate::log::epochs::EpochEndOffset;
+use ottla_base::types::{LeaderEpoch, NodeId, Offset};
+use ottla_storage::log::epochs::EpochEndOffset;
+
 use crate::quorum::snapshot::SnapshotId;
 use crate::quorum::voters::{ReplicaKey, VoterEndpoint};
-use crate::types::{LeaderEpoch, NodeId, Offset};
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Request {

@@ -6,9 +6,10 @@
 
 use std::time::Duration;
 
+use ottla_base::types::{Instant, NodeId, Offset};
+
 use crate::quorum::raft::messages::VoteRequest;
 use crate::quorum::raft::{Effect, Raft, Role};
-use crate::types::{Instant, NodeId, Offset};
 
 /// Pre-votes per election timeout during the wait, so that it ends soon after the last voter has started.
 const POLLS_PER_TIMEOUT: u32 = 4;

@@ -6,9 +6,10 @@
 //! That ranks it above other empty logs, and below each log with a record, because no record has
 //! an epoch below 1. So the rule cannot cost a committed record.
 
+use ottla_base::types::LeaderEpoch;
+
 use crate::quorum::raft::Raft;
 use crate::quorum::state::QuorumState;
-use crate::types::LeaderEpoch;
 
 const RESTORED_EPOCH: LeaderEpoch = LeaderEpoch(1);
 

@@ -1,8 +1,9 @@
+use ottla_base::types::DirectoryId;
+
 use super::*;
 use crate::quorum::raft::fetch::CommittedDiverges;
 use crate::quorum::raft::messages::{FetchCheck, FetchRequest, VoteRequest};
 use crate::quorum::voters::Voter;
-use crate::types::DirectoryId;
 
 mod catch_up;
 mod cluster;

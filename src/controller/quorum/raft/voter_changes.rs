@@ -6,10 +6,11 @@
 use std::fmt;
 use std::time::Duration;
 
+use ottla_base::types::address::format_address;
+use ottla_base::types::{Instant, NodeId, Offset};
+
 use crate::quorum::raft::{Raft, Role};
 use crate::quorum::voters::{ReplicaKey, Voter, VoterSet};
-use crate::types::address::format_address;
-use crate::types::{Instant, NodeId, Offset};
 
 /// A replica that has not fetched for this time is not added.
 const CAUGHT_UP_MAX: Duration = Duration::from_secs(3600);

@@ -1,19 +1,20 @@
 //! The requests that change the voters (KIP-853), in Kafka's protocol.
 
-use super::{directory, key};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::add_raft_voter_request::{self, AddRaftVoterRequest};
-use crate::protocol::messages::remove_raft_voter_request::RemoveRaftVoterRequest;
-use crate::protocol::messages::update_raft_voter_request::{
+use ottla_base::types::{DirectoryId, LeaderEpoch, NodeId};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::add_raft_voter_request::{self, AddRaftVoterRequest};
+use ottla_protocol::messages::remove_raft_voter_request::RemoveRaftVoterRequest;
+use ottla_protocol::messages::update_raft_voter_request::{
     self, KRaftVersionFeature, UpdateRaftVoterRequest,
 };
-use crate::protocol::messages::update_raft_voter_response::{
+use ottla_protocol::messages::update_raft_voter_response::{
     CurrentLeader, UpdateRaftVoterResponse,
 };
-use crate::protocol::wire::Text;
+use ottla_protocol::wire::Text;
+
+use super::{directory, key};
 use crate::quorum::raft::voter_changes::VoterChangeError;
 use crate::quorum::voters::{ReplicaKey, Voter, VoterEndpoint};
-use crate::types::{DirectoryId, LeaderEpoch, NodeId};
 
 /// Why a request fails, for its sender.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,9 +2,10 @@
 
 use std::ops::Range;
 
+use ottla_base::types::Instant;
+use ottla_protocol::wire::Text;
+
 use super::{Absence, Delivery, Progress, Rules, State, Window};
-use crate::protocol::wire::Text;
-use crate::types::Instant;
 
 /// How far the rest of a batch may take the window beyond its limit. So its state always fits into one record of
 /// the coordinator.

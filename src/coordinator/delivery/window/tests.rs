@@ -1,7 +1,8 @@
+use ottla_protocol::acknowledge::AcknowledgeType::*;
+
 use super::acquire::{Demand, LogBatch};
 use super::*;
 use crate::delivery::acknowledgement::AcknowledgeError::*;
-use crate::protocol::acknowledge::AcknowledgeType::*;
 
 const RULES: Rules = Rules {
     delivery_limit: 5,

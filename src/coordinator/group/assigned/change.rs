@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use ottla_protocol::wire::{EncodeError, Text};
+
 use crate::group::assigned::reconcile::CurrentAssignment;
 use crate::group::assigned::{AssignedGroup, FIRST_EPOCH, Member, Protocol};
-use crate::protocol::wire::{EncodeError, Text};
 use crate::runtime::Record;
 
 /// One record of a group. Without a value it deletes its key.

@@ -1,11 +1,12 @@
 //! Which members may commit and read the offsets of their group.
 
-use crate::group::assigned::{AssignedGroup, Member, Protocol};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::offset_commit_request::{
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::offset_commit_request::{
     OffsetCommitRequest, OffsetCommitRequestTopic,
 };
-use crate::protocol::wire::Text;
+use ottla_protocol::wire::Text;
+
+use crate::group::assigned::{AssignedGroup, Member, Protocol};
 
 /// A kind of group that has offsets.
 pub trait Commits: Protocol {

@@ -4,18 +4,19 @@ use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::Arc;
 
+use ottla_base::types::cold::ColdCollect;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::wire::{EncodeError, Text};
+
 use crate::group::assigned::change::Change;
 use crate::group::assigned::membership::JOIN;
 use crate::group::assigned::reconcile::LEFT_FOR_A_WHILE;
 use crate::group::assigned::settings::GroupSettings;
 use crate::group::assigned::{AssignedGroup, FIRST_EPOCH, Protocol};
 use crate::group::{GroupConfig, GroupContext, GroupError};
-use crate::metadata::image::MetadataImage;
 use crate::notice::Notice;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::wire::{EncodeError, Text};
 use crate::runtime::{Record, WriteError};
-use crate::types::cold::ColdCollect;
 
 pub struct Draft<'a, P: Protocol> {
     group: &'a mut AssignedGroup<P>,

@@ -3,16 +3,17 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::wire::Text;
+
 use crate::group::assigned::change::Change;
 use crate::group::assigned::draft::Draft;
 use crate::group::assigned::reconcile::{CurrentAssignment, LEFT_FOR_A_WHILE, MemberState};
 use crate::group::assigned::settings::GroupSettings;
 use crate::group::assigned::{AssignedGroup, Member, Protocol};
 use crate::group::{GroupContext, GroupError, GroupTimer};
-use crate::metadata::image::MetadataImage;
 use crate::notice::{LEFT, Notice, SESSION_EXPIRED};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::wire::Text;
 use crate::runtime::{Alarm, Record};
 
 /// A member whose removal the log refused is removed after this time, unless it is heard again.

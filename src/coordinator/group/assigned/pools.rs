@@ -6,14 +6,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ottla_base::types::{TopicId, TopicIdPartition, steps};
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::messages::consumer_group_regular_expression_value::ConsumerGroupRegularExpressionValue as Resolved;
+use ottla_protocol::wire::Text;
+
 use crate::group::assigned::reconcile::PartitionSet;
 use crate::group::assigned::subscriptions::{Subscription, Subscriptions};
 use crate::group::assigned::target::NewTarget;
 use crate::group::assigned::{AssignedGroup, Protocol};
-use crate::metadata::image::MetadataImage;
-use crate::protocol::messages::consumer_group_regular_expression_value::ConsumerGroupRegularExpressionValue as Resolved;
-use crate::protocol::wire::Text;
-use crate::types::{TopicId, TopicIdPartition, steps};
 
 /// The topics of a subscription, each with its number of partitions.
 pub type TopicSizes = BTreeMap<TopicId, i32>;

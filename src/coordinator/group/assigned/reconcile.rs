@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::types::cold::ColdCollect;
-use crate::types::{TopicId, TopicIdPartition};
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{TopicId, TopicIdPartition};
 
 pub type PartitionSet = BTreeSet<TopicIdPartition>;
 

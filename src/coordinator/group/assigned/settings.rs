@@ -1,7 +1,7 @@
 //! The options that every kind of group has: the broker's, and those that a group has of its own.
 
-use crate::metadata::image::{ConfigResource, MetadataImage};
-use crate::types::NodeId;
+use ottla_base::types::NodeId;
+use ottla_metadata::image::{ConfigResource, MetadataImage};
 
 /// What the operator chose for all groups of one kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,15 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
 use std::sync::Arc;
 
+use ottla_base::types::{TopicId, steps};
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::map::MapVersion;
+use ottla_metadata::topic::Topic;
+use ottla_protocol::messages::consumer_group_regular_expression_value::ConsumerGroupRegularExpressionValue as Resolved;
+use ottla_protocol::wire::Text;
 use siphasher::sip::SipHasher13;
 
 use crate::group::size;
-use crate::metadata::image::MetadataImage;
-use crate::metadata::map::MapVersion;
-use crate::metadata::topic::Topic;
-use crate::protocol::messages::consumer_group_regular_expression_value::ConsumerGroupRegularExpressionValue as Resolved;
-use crate::protocol::wire::Text;
-use crate::types::{TopicId, steps};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Subscription {

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::wire::{EncodeError, Text};
+
 use crate::group::GroupContext;
 use crate::group::assigned::change::Change;
 use crate::group::assigned::settings::GroupSettings;
 use crate::group::assigned::{AssignedGroup, Protocol};
 use crate::group::job::Job;
-use crate::metadata::image::MetadataImage;
-use crate::protocol::wire::{EncodeError, Text};
 use crate::runtime::{Record, WriteError};
 
 /// Up to these sizes an assignment takes less time than its hand-over to another thread and the next heartbeat.

@@ -1,9 +1,10 @@
 //! Who gets which partitions: the assignors that the coordinator offers. Pure, and the same members with
 //! the same subscriptions get the same.
 
+use ottla_base::types::steps;
+
 use crate::group::assigned::pools::{Pool, Subscriber, TopicSizes, pools};
 use crate::group::assigned::reconcile::PartitionSet;
-use crate::types::steps;
 
 #[cfg(test)]
 mod tests;

@@ -6,6 +6,26 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ottla_base::types::cold::ColdCollect;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::consumer_group_member_metadata_value::{
+    ClassicMemberMetadata, ClassicProtocol, ConsumerGroupMemberMetadataValue,
+};
+use ottla_protocol::messages::consumer_protocol_assignment::{
+    ConsumerProtocolAssignment, TopicPartition,
+};
+use ottla_protocol::messages::consumer_protocol_subscription::ConsumerProtocolSubscription;
+use ottla_protocol::messages::heartbeat_request::HeartbeatRequest;
+use ottla_protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
+use ottla_protocol::messages::join_group_response::JoinGroupResponse;
+use ottla_protocol::messages::leave_group_request::MemberIdentity;
+use ottla_protocol::messages::leave_group_response::MemberResponse;
+use ottla_protocol::messages::sync_group_request::SyncGroupRequest;
+use ottla_protocol::messages::sync_group_response::SyncGroupResponse;
+use ottla_protocol::wire::reader::Reader;
+use ottla_protocol::wire::writer::Writer;
+use ottla_protocol::wire::{Message, Text};
 
 use crate::group::assigned::draft::Draft;
 use crate::group::assigned::reconcile::{MemberState, PartitionSet, by_topic};
@@ -14,27 +34,7 @@ use crate::group::consumer::{ConsumerGroup, ConsumerMember};
 use crate::group::join::{Joiner, MEMBER_ID_REQUIRED_SINCE};
 use crate::group::member::have_common_protocol;
 use crate::group::{GroupContext, GroupError};
-use crate::metadata::image::MetadataImage;
 use crate::notice::LEFT;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::consumer_group_member_metadata_value::{
-    ClassicMemberMetadata, ClassicProtocol, ConsumerGroupMemberMetadataValue,
-};
-use crate::protocol::messages::consumer_protocol_assignment::{
-    ConsumerProtocolAssignment, TopicPartition,
-};
-use crate::protocol::messages::consumer_protocol_subscription::ConsumerProtocolSubscription;
-use crate::protocol::messages::heartbeat_request::HeartbeatRequest;
-use crate::protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
-use crate::protocol::messages::join_group_response::JoinGroupResponse;
-use crate::protocol::messages::leave_group_request::MemberIdentity;
-use crate::protocol::messages::leave_group_response::MemberResponse;
-use crate::protocol::messages::sync_group_request::SyncGroupRequest;
-use crate::protocol::messages::sync_group_response::SyncGroupResponse;
-use crate::protocol::wire::reader::Reader;
-use crate::protocol::wire::writer::Writer;
-use crate::protocol::wire::{Message, Text};
-use crate::types::cold::ColdCollect;
 
 /// The newest format of subscriptions and assignments that we know. Newer ones begin like it.
 const FORMAT_MAX: i16 = 3;

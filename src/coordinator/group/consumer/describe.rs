@@ -1,14 +1,15 @@
 //! What operators see of a consumer group.
 
+use ottla_base::types::TopicIdPartition;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::messages::consumer_group_describe_response::{
+    Assignment, DescribedGroup, Member, TopicPartitions,
+};
+use ottla_protocol::wire::Text;
+
 use crate::group::assigned::reconcile::by_topic;
 use crate::group::consumer::ConsumerGroup;
 use crate::group::consumer::assignor::Assignor;
-use crate::metadata::image::MetadataImage;
-use crate::protocol::messages::consumer_group_describe_response::{
-    Assignment, DescribedGroup, Member, TopicPartitions,
-};
-use crate::protocol::wire::Text;
-use crate::types::TopicIdPartition;
 
 const CLASSIC_MEMBER: i8 = 0;
 const CONSUMER_MEMBER: i8 = 1;

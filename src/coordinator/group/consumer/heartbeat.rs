@@ -3,6 +3,15 @@
 
 use std::sync::Arc;
 
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
+use ottla_protocol::messages::consumer_group_heartbeat_response::{
+    Assignment, ConsumerGroupHeartbeatResponse, TopicPartitions,
+};
+use ottla_protocol::messages::consumer_group_member_metadata_value::ConsumerGroupMemberMetadataValue;
+use ottla_protocol::wire::Text;
+
 use crate::group::assigned::Protocol;
 use crate::group::assigned::draft::Draft;
 use crate::group::assigned::membership::{Accepted, HeartbeatClient, JOIN, LEAVE};
@@ -11,14 +20,6 @@ use crate::group::consumer::record::ConsumerRecord;
 use crate::group::consumer::settings::ConsumerConfig;
 use crate::group::consumer::{ConsumerGroup, Consumers, regex};
 use crate::group::{GroupContext, GroupError};
-use crate::metadata::image::MetadataImage;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
-use crate::protocol::messages::consumer_group_heartbeat_response::{
-    Assignment, ConsumerGroupHeartbeatResponse, TopicPartitions,
-};
-use crate::protocol::messages::consumer_group_member_metadata_value::ConsumerGroupMemberMetadataValue;
-use crate::protocol::wire::Text;
 use crate::runtime::Record;
 
 /// From here on a client makes its member id itself.

@@ -4,20 +4,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::types::{Instant, TopicId};
+use ottla_metadata::acls::Acls;
+use ottla_metadata::authorizer::Access;
+use ottla_metadata::image::MetadataImage;
+use ottla_metadata::map::MapVersion;
+use ottla_protocol::messages::consumer_group_regular_expression_value::ConsumerGroupRegularExpressionValue;
+use ottla_protocol::wire::Text;
+use ottla_security::acl::Operation;
+
 use crate::group::assigned::draft::Draft;
 use crate::group::consumer::record::ConsumerRecord;
 use crate::group::consumer::{ConsumerGroup, regex};
 use crate::group::job::Job;
 use crate::group::{GroupContext, Groups};
-use crate::metadata::acls::Acls;
-use crate::metadata::authorizer::Access;
-use crate::metadata::image::MetadataImage;
-use crate::metadata::map::MapVersion;
-use crate::protocol::messages::consumer_group_regular_expression_value::ConsumerGroupRegularExpressionValue;
-use crate::protocol::wire::Text;
 use crate::runtime::WriteError;
-use crate::security::acl::Operation;
-use crate::types::{Instant, TopicId};
 
 /// Regular expressions are looked up again at most so often.
 const REGEX_INTERVAL: Duration = Duration::from_secs(10);

@@ -8,6 +8,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ottla_base::types::cold::ColdCollect;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
+use ottla_protocol::messages::consumer_group_heartbeat_response::ConsumerGroupHeartbeatResponse;
+use ottla_protocol::messages::consumer_group_member_metadata_value::{
+    ClassicMemberMetadata, ClassicProtocol, ConsumerGroupMemberMetadataValue,
+};
+use ottla_protocol::messages::consumer_protocol_assignment::ConsumerProtocolAssignment;
+use ottla_protocol::messages::group_metadata_value::{GroupMetadataValue, MemberMetadata};
+use ottla_protocol::wire::reader::Reader;
+use ottla_protocol::wire::{Message, Text};
 
 use crate::group::assigned::Protocol;
 use crate::group::assigned::draft::Draft;
@@ -21,19 +33,7 @@ use crate::group::consumer::{ConsumerGroup, Consumers};
 use crate::group::kind::GroupKind;
 use crate::group::member::Member;
 use crate::group::{GroupContext, GroupError, GroupTimer, Groups, record, size};
-use crate::metadata::image::MetadataImage;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
-use crate::protocol::messages::consumer_group_heartbeat_response::ConsumerGroupHeartbeatResponse;
-use crate::protocol::messages::consumer_group_member_metadata_value::{
-    ClassicMemberMetadata, ClassicProtocol, ConsumerGroupMemberMetadataValue,
-};
-use crate::protocol::messages::consumer_protocol_assignment::ConsumerProtocolAssignment;
-use crate::protocol::messages::group_metadata_value::{GroupMetadataValue, MemberMetadata};
-use crate::protocol::wire::reader::Reader;
-use crate::protocol::wire::{Message, Text};
 use crate::runtime::{Record, WriteError};
-use crate::types::cold::ColdCollect;
 
 impl Groups {
     /// A heartbeat of the newer protocol.

@@ -1,6 +1,23 @@
 //! The records of consumer groups, as Kafka 4.4 writes them, and what they say.
 
 use bytes::Bytes;
+use ottla_base::types::cold::ColdCollect;
+use ottla_protocol::messages::consumer_group_current_member_assignment_key::ConsumerGroupCurrentMemberAssignmentKey as CurrentKey;
+use ottla_protocol::messages::consumer_group_current_member_assignment_value::{
+    ConsumerGroupCurrentMemberAssignmentValue as CurrentValue, TopicPartitions,
+};
+use ottla_protocol::messages::consumer_group_member_metadata_key::ConsumerGroupMemberMetadataKey as MemberKey;
+use ottla_protocol::messages::consumer_group_metadata_key::ConsumerGroupMetadataKey as EpochKey;
+use ottla_protocol::messages::consumer_group_metadata_value::ConsumerGroupMetadataValue as EpochValue;
+use ottla_protocol::messages::consumer_group_regular_expression_key::ConsumerGroupRegularExpressionKey as RegexKey;
+use ottla_protocol::messages::consumer_group_target_assignment_member_key::ConsumerGroupTargetAssignmentMemberKey as TargetKey;
+use ottla_protocol::messages::consumer_group_target_assignment_member_value::{
+    ConsumerGroupTargetAssignmentMemberValue as TargetValue, TopicPartition,
+};
+use ottla_protocol::messages::consumer_group_target_assignment_metadata_key::ConsumerGroupTargetAssignmentMetadataKey as TargetEpochKey;
+use ottla_protocol::messages::consumer_group_target_assignment_metadata_value::ConsumerGroupTargetAssignmentMetadataValue as TargetEpochValue;
+use ottla_protocol::wire::reader::Reader;
+use ottla_protocol::wire::{EncodeError, Message, Text};
 
 use crate::group::assigned::change::Change;
 use crate::group::assigned::reconcile::{
@@ -8,24 +25,7 @@ use crate::group::assigned::reconcile::{
 };
 use crate::group::consumer::Consumers;
 use crate::group::record::{decode_key, decode_value, record};
-use crate::protocol::messages::consumer_group_current_member_assignment_key::ConsumerGroupCurrentMemberAssignmentKey as CurrentKey;
-use crate::protocol::messages::consumer_group_current_member_assignment_value::{
-    ConsumerGroupCurrentMemberAssignmentValue as CurrentValue, TopicPartitions,
-};
-use crate::protocol::messages::consumer_group_member_metadata_key::ConsumerGroupMemberMetadataKey as MemberKey;
-use crate::protocol::messages::consumer_group_metadata_key::ConsumerGroupMetadataKey as EpochKey;
-use crate::protocol::messages::consumer_group_metadata_value::ConsumerGroupMetadataValue as EpochValue;
-use crate::protocol::messages::consumer_group_regular_expression_key::ConsumerGroupRegularExpressionKey as RegexKey;
-use crate::protocol::messages::consumer_group_target_assignment_member_key::ConsumerGroupTargetAssignmentMemberKey as TargetKey;
-use crate::protocol::messages::consumer_group_target_assignment_member_value::{
-    ConsumerGroupTargetAssignmentMemberValue as TargetValue, TopicPartition,
-};
-use crate::protocol::messages::consumer_group_target_assignment_metadata_key::ConsumerGroupTargetAssignmentMetadataKey as TargetEpochKey;
-use crate::protocol::messages::consumer_group_target_assignment_metadata_value::ConsumerGroupTargetAssignmentMetadataValue as TargetEpochValue;
-use crate::protocol::wire::reader::Reader;
-use crate::protocol::wire::{EncodeError, Message, Text};
 use crate::runtime::{Record, ReplayError};
-use crate::types::cold::ColdCollect;
 
 pub type ConsumerRecord = Change<Consumers>;
 

@@ -1,9 +1,8 @@
 //! Subscriptions by regular expression. The syntax is that of RE2, as in Kafka, and a name must match as a
 //! whole. Pure, and slow for many topics: to be run beside the requests.
 
+use ottla_protocol::wire::Text;
 use regex::bytes::{Regex, RegexBuilder};
-
-use crate::protocol::wire::Text;
 
 mod class;
 mod translate;

@@ -1,9 +1,10 @@
 //! The options of consumer groups: the broker's, and those that a group has of its own.
 
+use ottla_metadata::image::MetadataImage;
+
 use crate::group::assigned::settings::{GroupSettings, MembershipConfig};
 use crate::group::classic::CONSUMER;
 use crate::group::consumer::assignor::Assignor;
-use crate::metadata::image::MetadataImage;
 
 /// What the operator chose for all groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,6 +2,19 @@
 
 use std::time::Duration;
 
+use ottla_base::types::{Instant, NodeId, Offset, TopicId};
+use ottla_metadata::map::CowMap;
+use ottla_metadata::topic::{PartitionRegistration, Topic};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::consumer_group_heartbeat_request::{
+    ConsumerGroupHeartbeatRequest, TopicPartitions,
+};
+use ottla_protocol::messages::consumer_group_heartbeat_response::ConsumerGroupHeartbeatResponse;
+use ottla_protocol::messages::offset_commit_request::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use ottla_storage::log::txn_marker::TxnMarker;
+
 use super::settings::{ConsumerConfig, MigrationPolicy};
 use super::*;
 use crate::group::assigned::membership::HeartbeatClient;
@@ -10,21 +23,9 @@ use crate::group::assigned::settings::MembershipConfig;
 use crate::group::job::Job;
 use crate::group::streams::settings::StreamsConfig;
 use crate::group::{GroupConfig, GroupContext, GroupError, Groups};
-use crate::log::txn_marker::TxnMarker;
-use crate::metadata::map::CowMap;
-use crate::metadata::topic::{PartitionRegistration, Topic};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::consumer_group_heartbeat_request::{
-    ConsumerGroupHeartbeatRequest, TopicPartitions,
-};
-use crate::protocol::messages::consumer_group_heartbeat_response::ConsumerGroupHeartbeatResponse;
-use crate::protocol::messages::offset_commit_request::{
-    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
 use crate::runtime::{
     InTransaction, Journal, Moment, Record, RequestId, Shard, StateMachine, WriteError,
 };
-use crate::types::{Instant, NodeId, Offset, TopicId};
 
 mod expiration;
 mod jobs;

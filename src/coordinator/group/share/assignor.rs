@@ -3,9 +3,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use ottla_base::types::TopicIdPartition;
+
 use crate::group::assigned::pools::{Pool, Subscriber, TopicSizes, pools};
 use crate::group::assigned::reconcile::PartitionSet;
-use crate::types::TopicIdPartition;
 
 pub const NAME: &str = "simple";
 
@@ -67,10 +68,10 @@ fn divide(partitions: &[TopicIdPartition], previous: &[&[TopicIdPartition]]) -> 
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::types::TopicId;
     use proptest::prelude::*;
 
     use super::*;
-    use crate::types::TopicId;
 
     fn again(partitions: &[TopicIdPartition], shares: &[PartitionSet]) -> Vec<PartitionSet> {
         let previous: Vec<Vec<_>> = shares.iter().map(|it| it.iter().copied().collect()).collect();

@@ -1,16 +1,17 @@
 //! What operators see of a share group.
 
+use ottla_base::types::TopicIdPartition;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::messages::share_group_describe_response::{
+    Assignment, DescribedGroup, Member, TopicPartitions,
+};
+use ottla_protocol::wire::Text;
+
 use crate::group::assigned::Protocol;
 use crate::group::assigned::reconcile::by_topic;
 use crate::group::kind::GroupKind;
 use crate::group::share::{Share, assignor};
 use crate::group::{GroupError, Groups};
-use crate::metadata::image::MetadataImage;
-use crate::protocol::messages::share_group_describe_response::{
-    Assignment, DescribedGroup, Member, TopicPartitions,
-};
-use crate::protocol::wire::Text;
-use crate::types::TopicIdPartition;
 
 impl Groups {
     pub fn describe_share(

@@ -2,6 +2,13 @@
 
 use std::sync::Arc;
 
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::messages::share_group_heartbeat_request::ShareGroupHeartbeatRequest as Request;
+use ottla_protocol::messages::share_group_heartbeat_response::{
+    Assignment, ShareGroupHeartbeatResponse as Response, TopicPartitions,
+};
+use ottla_protocol::messages::share_group_member_metadata_value::ShareGroupMemberMetadataValue as Metadata;
+
 use crate::group::assigned::Protocol;
 use crate::group::assigned::change::Change;
 use crate::group::assigned::membership::{HeartbeatClient, JOIN, LEAVE};
@@ -9,12 +16,6 @@ use crate::group::assigned::reconcile::{PartitionSet, by_topic};
 use crate::group::assigned::subscriptions::Subscription;
 use crate::group::share::{Share, ShareGroup};
 use crate::group::{GroupContext, GroupError, Groups, size};
-use crate::metadata::image::MetadataImage;
-use crate::protocol::messages::share_group_heartbeat_request::ShareGroupHeartbeatRequest as Request;
-use crate::protocol::messages::share_group_heartbeat_response::{
-    Assignment, ShareGroupHeartbeatResponse as Response, TopicPartitions,
-};
-use crate::protocol::messages::share_group_member_metadata_value::ShareGroupMemberMetadataValue as Metadata;
 
 /// A UUID with hyphens. ShareFetch takes no longer one.
 const MEMBER_ID_CHARS_MAX: usize = 36;

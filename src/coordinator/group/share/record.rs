@@ -3,33 +3,33 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ottla_base::types::cold::ColdCollect;
+use ottla_protocol::messages::share_group_current_member_assignment_key::ShareGroupCurrentMemberAssignmentKey as CurrentKey;
+use ottla_protocol::messages::share_group_current_member_assignment_value::{
+    ShareGroupCurrentMemberAssignmentValue as CurrentValue, TopicPartitions,
+};
+use ottla_protocol::messages::share_group_member_metadata_key::ShareGroupMemberMetadataKey as MemberKey;
+use ottla_protocol::messages::share_group_metadata_key::ShareGroupMetadataKey as EpochKey;
+use ottla_protocol::messages::share_group_metadata_value::ShareGroupMetadataValue as EpochValue;
+use ottla_protocol::messages::share_group_state_partition_metadata_key::ShareGroupStatePartitionMetadataKey as TopicsKey;
+use ottla_protocol::messages::share_group_state_partition_metadata_value::{
+    ShareGroupStatePartitionMetadataValue as TopicsValue, TopicInfo, TopicPartitionsInfo,
+};
+use ottla_protocol::messages::share_group_target_assignment_member_key::ShareGroupTargetAssignmentMemberKey as TargetKey;
+use ottla_protocol::messages::share_group_target_assignment_member_value::{
+    ShareGroupTargetAssignmentMemberValue as TargetValue, TopicPartition,
+};
+use ottla_protocol::messages::share_group_target_assignment_metadata_key::ShareGroupTargetAssignmentMetadataKey as TargetEpochKey;
+use ottla_protocol::messages::share_group_target_assignment_metadata_value::ShareGroupTargetAssignmentMetadataValue as TargetEpochValue;
+use ottla_protocol::wire::reader::Reader;
+use ottla_protocol::wire::{EncodeError, Message, Text};
 
 use crate::group::assigned::change::Change;
 use crate::group::assigned::reconcile::{CurrentAssignment, PartitionSet, by_topic, partition_set};
 use crate::group::record::{decode_key, decode_value, record};
 use crate::group::share::Share;
 use crate::group::share::state::StateTopics;
-use crate::protocol::messages::share_group_current_member_assignment_key::ShareGroupCurrentMemberAssignmentKey as CurrentKey;
-use crate::protocol::messages::share_group_current_member_assignment_value::{
-    ShareGroupCurrentMemberAssignmentValue as CurrentValue, TopicPartitions,
-};
-use crate::protocol::messages::share_group_member_metadata_key::ShareGroupMemberMetadataKey as MemberKey;
-use crate::protocol::messages::share_group_metadata_key::ShareGroupMetadataKey as EpochKey;
-use crate::protocol::messages::share_group_metadata_value::ShareGroupMetadataValue as EpochValue;
-use crate::protocol::messages::share_group_state_partition_metadata_key::ShareGroupStatePartitionMetadataKey as TopicsKey;
-use crate::protocol::messages::share_group_state_partition_metadata_value::{
-    ShareGroupStatePartitionMetadataValue as TopicsValue, TopicInfo, TopicPartitionsInfo,
-};
-use crate::protocol::messages::share_group_target_assignment_member_key::ShareGroupTargetAssignmentMemberKey as TargetKey;
-use crate::protocol::messages::share_group_target_assignment_member_value::{
-    ShareGroupTargetAssignmentMemberValue as TargetValue, TopicPartition,
-};
-use crate::protocol::messages::share_group_target_assignment_metadata_key::ShareGroupTargetAssignmentMetadataKey as TargetEpochKey;
-use crate::protocol::messages::share_group_target_assignment_metadata_value::ShareGroupTargetAssignmentMetadataValue as TargetEpochValue;
-use crate::protocol::wire::reader::Reader;
-use crate::protocol::wire::{EncodeError, Message, Text};
 use crate::runtime::{Record, ReplayError};
-use crate::types::cold::ColdCollect;
 
 pub const TYPES: [i16; 6] = [
     EpochKey::KEY,

@@ -7,17 +7,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{TopicId, TopicIdPartition};
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::wire::Text;
+
 use crate::group::assigned::change::Change;
 use crate::group::assigned::draft::Draft;
 use crate::group::share::{Share, ShareGroup};
 use crate::group::{GroupContext, GroupError, GroupTimer, Groups, size};
 use crate::memory::Growth;
-use crate::metadata::image::MetadataImage;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::wire::Text;
 use crate::runtime::WriteError;
-use crate::types::cold::ColdCollect;
-use crate::types::{TopicId, TopicIdPartition};
 
 const RETRY_MS: u64 = 1000;
 /// As a start offset: the leader of the partition decides, by `share.auto.offset.reset`.

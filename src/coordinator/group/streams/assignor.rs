@@ -6,11 +6,12 @@
 
 use std::cmp::Reverse;
 
+use ottla_base::types::cold::ColdSort;
+use ottla_protocol::wire::Text;
+
 use self::loads::Loads;
 use self::room::Room;
 use crate::group::streams::task::{Role, Task, TaskSet};
-use crate::protocol::wire::Text;
-use crate::types::cold::ColdSort;
 
 mod loads;
 mod room;

@@ -2,19 +2,20 @@
 
 use std::sync::Arc;
 
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::messages::streams_group_describe_response::{
+    Assignment, DescribedGroup, Endpoint, KeyValue, Member, Subtopology, TaskIds, TaskOffset,
+    TopicInfo, Topology,
+};
+use ottla_protocol::messages::streams_group_topology_value as stored;
+use ottla_protocol::wire::Text;
+
 use crate::group::assigned::Protocol;
 use crate::group::kind::GroupKind;
 use crate::group::streams::layout::Layout;
 use crate::group::streams::task::{Role, Task, by_role};
 use crate::group::streams::{Streams, StreamsGroup, assignor};
 use crate::group::{GroupError, Groups};
-use crate::metadata::image::MetadataImage;
-use crate::protocol::messages::streams_group_describe_response::{
-    Assignment, DescribedGroup, Endpoint, KeyValue, Member, Subtopology, TaskIds, TaskOffset,
-    TopicInfo, Topology,
-};
-use crate::protocol::messages::streams_group_topology_value as stored;
-use crate::protocol::wire::Text;
 
 /// The statuses of a topology's description.
 const NOT_REQUESTED: i8 = 0;

@@ -3,19 +3,20 @@
 
 use std::sync::Arc;
 
-use crate::group::streams::Streams;
-use crate::group::{GroupContext, GroupError, Groups, size};
-use crate::memory::Growth;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::streams_group_describe_response::{
+use ottla_base::types::Instant;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::streams_group_describe_response::{
     TopologyDescription, TopologyDescriptionGlobalStore, TopologyDescriptionNode,
     TopologyDescriptionSubtopology,
 };
-use crate::protocol::messages::streams_group_topology_description_update_request::{
+use ottla_protocol::messages::streams_group_topology_description_update_request::{
     self as request, StreamsGroupTopologyDescriptionUpdateRequest as Request,
 };
-use crate::protocol::wire::Text;
-use crate::types::Instant;
+use ottla_protocol::wire::Text;
+
+use crate::group::streams::Streams;
+use crate::group::{GroupContext, GroupError, Groups, size};
+use crate::memory::Growth;
 
 const BYTES_MAX: usize = 16 << 20;
 /// The wait for a description that was requested. It doubles each time.

@@ -1,14 +1,15 @@
 //! Which partitions lie behind the endpoint of each member. Applications route their interactive queries by it.
 
+use ottla_base::types::Offset;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::messages::streams_group_heartbeat_response::{
+    Endpoint, EndpointToPartitions, TopicPartition,
+};
+use ottla_protocol::wire::Text;
+
 use crate::group::streams::StreamsGroup;
 use crate::group::streams::task::by_role;
 use crate::group::streams::topology::inputs;
-use crate::metadata::image::MetadataImage;
-use crate::protocol::messages::streams_group_heartbeat_response::{
-    Endpoint, EndpointToPartitions, TopicPartition,
-};
-use crate::protocol::wire::Text;
-use crate::types::Offset;
 
 impl StreamsGroup {
     pub(super) fn raise_endpoint_epoch(&mut self) {

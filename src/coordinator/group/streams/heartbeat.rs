@@ -3,6 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ottla_base::types::cold::ColdCollect;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::messages::streams_group_heartbeat_request::StreamsGroupHeartbeatRequest as Request;
+use ottla_protocol::messages::streams_group_heartbeat_response::{
+    StreamsGroupHeartbeatResponse as Response, TaskIds,
+};
+use ottla_protocol::messages::streams_group_member_metadata_value::{
+    Endpoint, KeyValue, StreamsGroupMemberMetadataValue as Metadata,
+};
+use ottla_protocol::wire::Text;
+
 use crate::group::assigned::Protocol;
 use crate::group::assigned::change::Change;
 use crate::group::assigned::draft::Draft;
@@ -16,17 +27,7 @@ use crate::group::streams::topology::Topology;
 use crate::group::streams::{Shutdown, Streams, StreamsGroup, member_bytes};
 use crate::group::{GroupContext, GroupError, GroupTimer, Groups, size};
 use crate::memory::Growth;
-use crate::metadata::image::MetadataImage;
-use crate::protocol::messages::streams_group_heartbeat_request::StreamsGroupHeartbeatRequest as Request;
-use crate::protocol::messages::streams_group_heartbeat_response::{
-    StreamsGroupHeartbeatResponse as Response, TaskIds,
-};
-use crate::protocol::messages::streams_group_member_metadata_value::{
-    Endpoint, KeyValue, StreamsGroupMemberMetadataValue as Metadata,
-};
-use crate::protocol::wire::Text;
 use crate::runtime::{Record, WriteError};
-use crate::types::cold::ColdCollect;
 
 /// From this version on, a client can describe its topology, and knows the status for missing tags.
 const DESCRIPTIONS_SINCE: i16 = 1;

@@ -3,13 +3,14 @@
 
 use std::collections::BTreeMap;
 
+use ottla_base::types::Instant;
+use ottla_base::types::cold::ColdCollect;
+use ottla_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+
 use crate::group::streams::Streams;
 use crate::group::streams::status::some_of;
 use crate::group::streams::topology::internal_topics;
 use crate::group::{GroupContext, Groups};
-use crate::protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
-use crate::types::Instant;
-use crate::types::cold::ColdCollect;
 
 const RETRY_MS: u64 = 1000;
 

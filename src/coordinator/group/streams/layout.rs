@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_base::types::cold::ColdCollect;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::messages::streams_group_heartbeat_response::Status;
+use ottla_protocol::wire::Text;
+
 use crate::group::streams::status::{StatusCode, some_of, status};
 use crate::group::streams::topology::{Topology, inputs, internal_topics, members};
-use crate::metadata::image::MetadataImage;
-use crate::protocol::messages::streams_group_heartbeat_response::Status;
-use crate::protocol::wire::Text;
-use crate::types::cold::ColdCollect;
 
 /// Of all subtopologies together. It bounds the tasks, which must fit into the record of a single member.
 const INPUT_PARTITIONS_MAX: i64 = 100_000;

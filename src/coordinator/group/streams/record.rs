@@ -3,6 +3,22 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ottla_protocol::messages::streams_group_current_member_assignment_key::StreamsGroupCurrentMemberAssignmentKey as CurrentKey;
+use ottla_protocol::messages::streams_group_current_member_assignment_value::{
+    StreamsGroupCurrentMemberAssignmentValue as CurrentValue, TaskIds,
+};
+use ottla_protocol::messages::streams_group_member_metadata_key::StreamsGroupMemberMetadataKey as MemberKey;
+use ottla_protocol::messages::streams_group_metadata_key::StreamsGroupMetadataKey as EpochKey;
+use ottla_protocol::messages::streams_group_metadata_value::StreamsGroupMetadataValue as EpochValue;
+use ottla_protocol::messages::streams_group_target_assignment_member_key::StreamsGroupTargetAssignmentMemberKey as TargetKey;
+use ottla_protocol::messages::streams_group_target_assignment_member_value::{
+    StreamsGroupTargetAssignmentMemberValue as TargetValue, TaskIds as TargetTasks,
+};
+use ottla_protocol::messages::streams_group_target_assignment_metadata_key::StreamsGroupTargetAssignmentMetadataKey as TargetEpochKey;
+use ottla_protocol::messages::streams_group_target_assignment_metadata_value::StreamsGroupTargetAssignmentMetadataValue as TargetEpochValue;
+use ottla_protocol::messages::streams_group_topology_key::StreamsGroupTopologyKey as TopologyKey;
+use ottla_protocol::wire::reader::Reader;
+use ottla_protocol::wire::{EncodeError, Message, Text};
 
 use crate::group::assigned::change::Change;
 use crate::group::assigned::reconcile::{Assigned, CurrentAssignment, MemberState};
@@ -10,22 +26,6 @@ use crate::group::record::{decode_key, decode_value, record};
 use crate::group::streams::Streams;
 use crate::group::streams::task::{Role, Task, TaskSet, by_role, task_set};
 use crate::group::streams::topology::Topology;
-use crate::protocol::messages::streams_group_current_member_assignment_key::StreamsGroupCurrentMemberAssignmentKey as CurrentKey;
-use crate::protocol::messages::streams_group_current_member_assignment_value::{
-    StreamsGroupCurrentMemberAssignmentValue as CurrentValue, TaskIds,
-};
-use crate::protocol::messages::streams_group_member_metadata_key::StreamsGroupMemberMetadataKey as MemberKey;
-use crate::protocol::messages::streams_group_metadata_key::StreamsGroupMetadataKey as EpochKey;
-use crate::protocol::messages::streams_group_metadata_value::StreamsGroupMetadataValue as EpochValue;
-use crate::protocol::messages::streams_group_target_assignment_member_key::StreamsGroupTargetAssignmentMemberKey as TargetKey;
-use crate::protocol::messages::streams_group_target_assignment_member_value::{
-    StreamsGroupTargetAssignmentMemberValue as TargetValue, TaskIds as TargetTasks,
-};
-use crate::protocol::messages::streams_group_target_assignment_metadata_key::StreamsGroupTargetAssignmentMetadataKey as TargetEpochKey;
-use crate::protocol::messages::streams_group_target_assignment_metadata_value::StreamsGroupTargetAssignmentMetadataValue as TargetEpochValue;
-use crate::protocol::messages::streams_group_topology_key::StreamsGroupTopologyKey as TopologyKey;
-use crate::protocol::wire::reader::Reader;
-use crate::protocol::wire::{EncodeError, Message, Text};
 use crate::runtime::{Record, ReplayError};
 
 /// The states of members have other numbers here than in consumer groups.

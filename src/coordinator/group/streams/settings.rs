@@ -1,7 +1,8 @@
 //! The options of streams groups: the broker's, and those that a group has of its own.
 
+use ottla_metadata::image::{ConfigResource, MetadataImage};
+
 use crate::group::assigned::settings::{MembershipConfig, number};
-use crate::metadata::image::{ConfigResource, MetadataImage};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamsConfig {

@@ -1,8 +1,9 @@
 //! The statuses of a heartbeat's response. They are no errors, and each response has them while they hold.
 
+use ottla_protocol::messages::streams_group_heartbeat_response::Status;
+use ottla_protocol::wire::Text;
+
 use crate::group::streams::StreamsGroup;
-use crate::protocol::messages::streams_group_heartbeat_response::Status;
-use crate::protocol::wire::Text;
 
 const NAMES_MAX: usize = 3;
 

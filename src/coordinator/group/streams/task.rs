@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::protocol::wire::Text;
+use ottla_protocol::wire::Text;
 
 /// The id of a subtopology, and a partition of its input topics.
 pub type Task = (Text, i32);

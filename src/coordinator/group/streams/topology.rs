@@ -3,14 +3,15 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::group::{GroupError, size};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::streams_group_heartbeat_request as request;
-use crate::protocol::messages::streams_group_topology_value::{
+use ottla_base::types::cold::{ColdCollect, ColdSort};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::streams_group_heartbeat_request as request;
+use ottla_protocol::messages::streams_group_topology_value::{
     CopartitionGroup, StreamsGroupTopologyValue, Subtopology, TopicConfig, TopicInfo,
 };
-use crate::protocol::wire::Text;
-use crate::types::cold::{ColdCollect, ColdSort};
+use ottla_protocol::wire::Text;
+
+use crate::group::{GroupError, size};
 
 /// Of the memory that one topology takes. It also bounds the time for which it occupies its coordinator.
 const BYTES_MAX: usize = 16 << 20;

@@ -1,6 +1,7 @@
+use ottla_base::types::steps;
+
 use super::*;
 use crate::runtime::partition_of;
-use crate::types::steps;
 
 fn nobody() -> Text {
     Text::default()

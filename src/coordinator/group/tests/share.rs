@@ -1,10 +1,11 @@
 //! Share groups, with share coordinators that do what the test says.
 
+use ottla_protocol::messages::share_group_heartbeat_request::ShareGroupHeartbeatRequest;
+
 use super::*;
 use crate::group::assigned::membership::HeartbeatClient;
 use crate::group::consumer::tests::image;
 use crate::group::share::state::{StateChange, StateOutcome};
-use crate::protocol::messages::share_group_heartbeat_request::ShareGroupHeartbeatRequest;
 
 const A: TopicId = TopicId([1; 16]);
 

@@ -1,15 +1,16 @@
 //! Streams groups whose application reads "in", and keeps its state in "log".
 
+use ottla_protocol::messages::streams_group_heartbeat_request::{
+    self as request, StreamsGroupHeartbeatRequest as Request, Subtopology, TaskIds, TopicInfo,
+};
+use ottla_protocol::messages::streams_group_heartbeat_response::StreamsGroupHeartbeatResponse as Response;
+
 use super::share::client;
 use super::*;
 use crate::group::consumer::tests::image;
 use crate::group::streams::Streams;
 use crate::group::streams::heartbeat::Heartbeat;
 use crate::group::streams::topology::Topology;
-use crate::protocol::messages::streams_group_heartbeat_request::{
-    self as request, StreamsGroupHeartbeatRequest as Request, Subtopology, TaskIds, TopicInfo,
-};
-use crate::protocol::messages::streams_group_heartbeat_response::StreamsGroupHeartbeatResponse as Response;
 
 /// The partitions of both topics. 0: it is missing.
 type Sizes = [i32; 2];

@@ -32,7 +32,7 @@ fn stored(world: &World) -> (Offsets, Option<GroupMetadataValue>) {
     (group.offsets.clone(), is_settled.then(|| group.classic().unwrap().to_record()))
 }
 
-use crate::protocol::messages::group_metadata_value::GroupMetadataValue;
+use ottla_protocol::messages::group_metadata_value::GroupMetadataValue;
 
 #[test]
 fn the_log_tells_what_the_coordinator_knows() {

@@ -3,14 +3,14 @@
 use std::io::{ErrorKind, IoSlice, Read};
 use std::net::{TcpListener, TcpStream};
 
+use ottla_base::env::Env;
+use ottla_base::env::disk::{Disk, File, Open};
+use ottla_base::env::net::{Conn, Net};
 use ottla_testkit::disk_conformance;
 use tokio::runtime::Handle;
 
 use super::sandbox::{self, OPTIONAL_CALLS};
 use crate::TokioEnv;
-use crate::env::Env;
-use crate::env::disk::{Disk, File, Open};
-use crate::env::net::{Conn, Net};
 
 #[test]
 fn each_optional_call_has_a_plain_way() {

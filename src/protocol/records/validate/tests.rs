@@ -1,6 +1,7 @@
 //! Every rule once, with the code that a Kafka 4.4.0 gave to the same bytes.
 
 use bytes::{BufMut, BytesMut};
+use ottla_base::types::{LeaderEpoch, Offset, ProducerId};
 
 use super::*;
 use crate::error::ErrorCode;
@@ -9,7 +10,6 @@ use crate::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
 use crate::records::compression::compress;
 use crate::records::record::Record;
 use crate::records::varint::write_varint;
-use crate::types::{LeaderEpoch, Offset, ProducerId};
 
 const NOW_MS: i64 = 1_795_262_305_459;
 const HOUR_MS: i64 = 3_600_000;

@@ -1,12 +1,12 @@
 //! Logical types, and the strings that stand for dates, times and UUIDs in JSON.
 
+use ottla_base::types::date::zone_minutes;
 use time::{Date, Month};
 
 use super::defaults::integer;
 use super::types::Kind;
 use crate::schema::decimal::{Decimal, write_digits};
 use crate::schema::json::Json;
-use crate::types::date::zone_minutes;
 
 const UUID_BYTES: usize = 16;
 /// The bytes of a UUID that a hyphen stands before.

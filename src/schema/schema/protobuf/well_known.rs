@@ -3,6 +3,7 @@
 
 use std::ops::RangeInclusive;
 
+use ottla_base::types::date::zone_minutes;
 use prost_reflect::prost_types::DescriptorProto;
 use prost_reflect::prost_types::field_descriptor_proto::{Label, Type};
 use time::{Date, Month, OffsetDateTime};
@@ -10,7 +11,6 @@ use time::{Date, Month, OffsetDateTime};
 use super::names::lower_camel;
 use super::wire::Raw;
 use crate::schema::decimal::{self, Decimal};
-use crate::types::date::zone_minutes;
 
 pub(super) const NULL_VALUE: &str = "google.protobuf.NullValue";
 /// The member of an `Any` that names its type.

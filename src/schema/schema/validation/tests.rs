@@ -1,10 +1,10 @@
 //! Ordinary batches are checked whole, and nothing passes that was not checked.
 
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use ottla_protocol::records::compression::Codec;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
-use crate::protocol::records::compression::Codec;
 use crate::schema::Format;
 use crate::schema::content::Content;
 

@@ -5,12 +5,12 @@ use std::iter::{from_fn, once};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use ottla_base::types::date;
+use ottla_broker::api::console::scan::{Field, Found};
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::api::console::scan::{Field, Found};
 use crate::console::records::text_of;
-use crate::types::date;
 
 /// A multiple of three, so that the base64 of the pieces is that of the whole.
 const PIECE_BYTES: usize = 48 << 10;

@@ -1,13 +1,13 @@
 //! The page of one group: its partitions and its members.
 
+use ottla_admin::cluster::partitions;
+use ottla_admin::groups::Kind;
+use ottla_admin::groups::description::{self, Member};
+use ottla_admin::groups::lag::{self, GroupLag};
+use ottla_admin::offsets::{Offsets, by_leader};
+use ottla_broker::api::console::{Answer, Call};
 use serde::Serialize;
 
-use crate::admin::cluster::partitions;
-use crate::admin::groups::Kind;
-use crate::admin::groups::description::{self, Member};
-use crate::admin::groups::lag::{self, GroupLag};
-use crate::admin::offsets::{Offsets, by_leader};
-use crate::api::console::{Answer, Call};
 use crate::console::cluster::Cluster;
 use crate::console::page::{Named, Page, Paging};
 use crate::console::problem::Outcome;

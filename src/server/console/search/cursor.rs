@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use ottla_broker::api::console::scan::Range;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::newest::{Newest, Pass};
-use crate::api::console::scan::Range;
 
 #[derive(Clone, Deserialize, Serialize)]
 pub(super) struct Cursor {

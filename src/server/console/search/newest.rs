@@ -6,9 +6,8 @@
 
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 
+use ottla_broker::api::console::scan::Range;
 use serde::{Deserialize, Serialize};
-
-use crate::api::console::scan::Range;
 
 /// The first window also has room for the marker of a transaction.
 const SPAN_MIN: i64 = 4;

@@ -2,18 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_admin::words::{examples, plural};
+use ottla_base::types::cold::ColdCollect;
+use ottla_broker::api::console::scan::Range;
+use ottla_client::client::fetch::LATEST;
+use ottla_client::client::offsets::Position;
+use ottla_protocol::wire::Text;
+
 use super::Search;
 use super::cursor::{Backward, Cursor, Then, offsets_in};
 use super::newest::Newest;
-use crate::admin::words::{examples, plural};
-use crate::api::console::scan::Range;
-use crate::client::fetch::LATEST;
-use crate::client::offsets::Position;
 use crate::console::cluster::Place;
 use crate::console::problem::Outcome;
 use crate::console::records::{position, resolve};
-use crate::protocol::wire::Text;
-use crate::types::cold::ColdCollect;
 
 impl Search {
     /// Without a position it reads the newest `page` matches, or else all.

@@ -4,21 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use hyper::StatusCode;
+use ottla_admin::join_all;
+use ottla_base::env::erased::Boxed;
+use ottla_base::types::cold::{ColdCollect, ColdSort};
+use ottla_broker::api::console::scan::{Details, GROUPS_MAX, Range, ScanRequest, Scanned};
+use ottla_broker::api::console::{Answer, Call};
+use ottla_client::client::offsets::Position;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::wire::Text;
 
 use super::Search;
 use super::newest::Pass;
 use super::ranges::named;
-use crate::admin::join_all;
-use crate::api::console::scan::{Details, GROUPS_MAX, Range, ScanRequest, Scanned};
-use crate::api::console::{Answer, Call};
-use crate::client::offsets::Position;
 use crate::console::cluster::{Cluster, Leaders};
 use crate::console::problem::{Outcome, Problem, check};
 use crate::console::records::resolve;
-use crate::env::erased::Boxed;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::wire::Text;
-use crate::types::cold::{ColdCollect, ColdSort};
 
 const SCAN_TIME_MAX: Duration = Duration::from_secs(10);
 /// Matches without their content.

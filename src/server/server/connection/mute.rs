@@ -5,11 +5,11 @@
 use std::time::Duration;
 
 use bytes::BufMut;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
 use tokio::io::AsyncReadExt;
 
 use super::{Connection, READ_BYTES_MIN};
-use crate::env::Env;
-use crate::env::clock::Clock;
 use crate::server::close_reason::CloseReason;
 use crate::server::memory::MemoryPermit;
 

@@ -1,12 +1,13 @@
 //! What ends the session of a connection, and what renews it.
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::bound::Bound;
+
 use super::Connection;
-use crate::env::Env;
-use crate::env::clock::Clock;
 use crate::server::close_reason::CloseReason;
 use crate::server::login::Login;
 use crate::server::pending::Unfinished;
-use crate::types::bound::Bound;
 
 impl Connection {
     /// Ready at a shutdown, or when the credential of the session is deleted.

@@ -3,7 +3,8 @@
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use crate::broker::suspended_fetches::FetchMemory;
+use ottla_broker::broker::suspended_fetches::FetchMemory;
+
 use crate::server::incoming::IncomingFrame;
 use crate::server::memory::{MemoryPermit, Purpose, RequestMemory};
 

@@ -11,15 +11,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::{Branches, Env};
+use ottla_base::types::Instant;
+use ottla_base::types::bound::Bound;
+use ottla_config::config::listener::ListenerRole;
+use ottla_security::budget::SLICE_TIME;
 
 use super::{Connection, WaitsFor};
-use crate::config::listener::ListenerRole;
-use crate::env::clock::Clock;
-use crate::env::{Branches, Env};
-use crate::security::budget::SLICE_TIME;
 use crate::server::incoming::IncomingFrame;
-use crate::types::Instant;
-use crate::types::bound::Bound;
 
 /// Of the largest frame that is read whole.
 const PIECES: usize = 16;

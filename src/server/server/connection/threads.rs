@@ -4,19 +4,19 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_broker::api::offloaded::poll_offloaded;
+use ottla_broker::api::response_size::ResponseSize;
+use ottla_broker::api::table::Class;
+use ottla_broker::api::{ClientInfo, Response, ResponseFuture};
+use ottla_broker::broker::Broker;
+use ottla_config::config::listener::ListenerRole;
+use ottla_protocol::api::ApiKey;
+use ottla_security::acl::Operation;
 use tokio::sync::oneshot;
 
 use super::Connection;
-use crate::api::offloaded::poll_offloaded;
-use crate::api::response_size::ResponseSize;
-use crate::api::table::Class;
-use crate::api::{ClientInfo, Response, ResponseFuture};
-use crate::broker::Broker;
-use crate::config::listener::ListenerRole;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::protocol::api::ApiKey;
-use crate::security::acl::Operation;
 use crate::server::incoming::IncomingFrame;
 use crate::server::memory::{MemoryPermit, RequestMemory};
 

@@ -5,16 +5,17 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::broker::Broker;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_broker::broker::Broker;
+use ottla_metadata::credentials::{CredentialId, Credentials};
+use ottla_protocol::messages::user_scram_credential_record::UserScramCredentialRecord;
+use ottla_security::audit::Refusal;
+use ottla_security::principal::Principal;
+use ottla_security::sasl::scram::Hash;
+use ottla_security::sasl::{LoginError, Mechanism, bearer, plain, scram};
+
 use crate::console::sessions::{Proof, User};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::metadata::credentials::{CredentialId, Credentials};
-use crate::protocol::messages::user_scram_credential_record::UserScramCredentialRecord;
-use crate::security::audit::Refusal;
-use crate::security::principal::Principal;
-use crate::security::sasl::scram::Hash;
-use crate::security::sasl::{LoginError, Mechanism, bearer, plain, scram};
 use crate::server::logins::{Exchange, ListenerLogins, LoggedIn, Logins, Step};
 
 /// The credentials that a user of SCRAM had at its login.

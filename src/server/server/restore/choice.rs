@@ -7,13 +7,14 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use ottla_admin::words::plural;
+use ottla_base::types::{TopicId, TopicIdPartition, date};
+use ottla_storage::remote::bucket::{Bucket, RemoteError, split_damage};
+use ottla_storage::remote::catalog::{Catalog, HiddenPoint};
+use ottla_storage::remote::point::{PointId, RestorePoint};
+use ottla_storage::remote::point_reader::PointReader;
+
 use super::transactions::needed_coordinator_topic;
-use crate::admin::words::plural;
-use crate::remote::bucket::{Bucket, RemoteError, split_damage};
-use crate::remote::catalog::{Catalog, HiddenPoint};
-use crate::remote::point::{PointId, RestorePoint};
-use crate::remote::point_reader::PointReader;
-use crate::types::{TopicId, TopicIdPartition, date};
 
 /// So many partial points are searched for one that has the wanted topics.
 const PARTIAL_POINTS_MAX: usize = 100;

@@ -3,32 +3,31 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use serde::Serialize;
-use siphasher::sip128::SipHasher;
-
-use crate::config::broker::BrokerConfig;
-use crate::config::layers::Layers;
-use crate::config::lifetimes::Lifetimes;
-use crate::config::mirror;
-use crate::config::replicas::MIN_ISR;
-use crate::config::store::{
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::{
+    BrokerEpoch, IncarnationId, LeaderEpoch, NodeId, Offset, TopicId, TopicIdPartition, Uuid,
+};
+use ottla_config::config::broker::BrokerConfig;
+use ottla_config::config::layers::Layers;
+use ottla_config::config::lifetimes::Lifetimes;
+use ottla_config::config::mirror;
+use ottla_config::config::replicas::MIN_ISR;
+use ottla_config::config::store::{
     CLUSTER_FACTS, RESTORE_ID, RESTORE_PRODUCER_ID_MIN, RESTORE_SOURCES, RETENTION_PAUSED,
     STORE_ID, TIERED,
 };
-use crate::controller::features;
-use crate::controller::min_isr::MinIsrRule;
-use crate::controller::replication_factor::{self, FewReplicas};
-use crate::metadata::backup_options::RESTORE_EPOCH_JUMP;
-use crate::metadata::image::{BrokerRegistration, ConfigOverrides, ConfigResource, MetadataImage};
-use crate::metadata::image_writer;
-use crate::metadata::topic::{DIRECTORY_UNASSIGNED, PartitionRegistration, Topic};
-use crate::protocol::messages::MetadataRecord;
-use crate::remote::point::RestorePoint;
-use crate::remote::point_reader::StoredLog;
-use crate::types::cold::ColdCollect;
-use crate::types::{
-    BrokerEpoch, IncarnationId, LeaderEpoch, NodeId, Offset, TopicId, TopicIdPartition, Uuid,
-};
+use ottla_controller::controller::features;
+use ottla_controller::controller::min_isr::MinIsrRule;
+use ottla_controller::controller::replication_factor::{self, FewReplicas};
+use ottla_metadata::backup_options::RESTORE_EPOCH_JUMP;
+use ottla_metadata::image::{BrokerRegistration, ConfigOverrides, ConfigResource, MetadataImage};
+use ottla_metadata::image_writer;
+use ottla_metadata::topic::{DIRECTORY_UNASSIGNED, PartitionRegistration, Topic};
+use ottla_protocol::messages::MetadataRecord;
+use ottla_storage::remote::point::RestorePoint;
+use ottla_storage::remote::point_reader::StoredLog;
+use serde::Serialize;
+use siphasher::sip128::SipHasher;
 
 /// Clients may know producer ids from after the restore point.
 const PRODUCER_ID_JUMP: i64 = 1_000_000_000;

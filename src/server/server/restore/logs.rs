@@ -4,33 +4,33 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::RestoreError;
-use super::disk_error;
-use crate::config::builder::StartupConfig;
-use crate::directory::name::TopicPartition;
-use crate::directory::offset_checkpoint::{
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::disk::Disk;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::store::StoreError;
+use ottla_base::types::{LeaderEpoch, Offset};
+use ottla_config::config::builder::StartupConfig;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions};
+use ottla_storage::directory::name::TopicPartition;
+use ottla_storage::directory::offset_checkpoint::{
     CheckpointOffsets, OffsetCheckpoint, Offsets, render_offsets,
 };
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::disk::Disk;
-use crate::env::erased::DynEnv;
-use crate::env::store::StoreError;
-use crate::log::Log;
-use crate::log::atomic_write::write_atomically;
-use crate::log::checkpoint::{LogCheckpoint, write_checkpoints};
-use crate::log::recovery::CheckpointState;
-use crate::log::write_error::WriteError;
-use crate::partition::maintenance::log_config;
-use crate::protocol::records::batch::Batch;
-use crate::protocol::records::build::{BatchBuilder, BatchOptions};
-use crate::remote::bucket::{Bucket, RemoteError};
-use crate::remote::format::{ObjectError, folder_of, manifest_key};
-use crate::remote::manifest::{Manifest, RemoteSegment};
-use crate::remote::point_reader::{PointReader, StoredLog};
+use ottla_storage::log::Log;
+use ottla_storage::log::atomic_write::write_atomically;
+use ottla_storage::log::checkpoint::{LogCheckpoint, write_checkpoints};
+use ottla_storage::log::recovery::CheckpointState;
+use ottla_storage::log::write_error::WriteError;
+use ottla_storage::partition::maintenance::log_config;
+use ottla_storage::remote::bucket::{Bucket, RemoteError};
+use ottla_storage::remote::format::{ObjectError, folder_of, manifest_key};
+use ottla_storage::remote::manifest::{Manifest, RemoteSegment};
+use ottla_storage::remote::point_reader::{PointReader, StoredLog};
+
+use super::{RestoreError, disk_error};
 use crate::server::restore::layout::{OFFSET_JUMP, RestoreLayout};
 use crate::server::restore::transactions::CommitDecisions;
-use crate::types::{LeaderEpoch, Offset};
 
 pub(super) struct LogWriter<'a> {
     pub reader: &'a PointReader,

@@ -6,18 +6,17 @@
 
 use std::path::Path;
 
+use ottla_base::env::disk::Disk;
+use ottla_base::types::NodeId;
 use ottla_base::warn;
-
-use crate::config::broker::BrokerConfig;
-use crate::controller::brokers::EPOCH_WITHOUT_RESTORE;
-use crate::directory::error::{DirectoryError, RESTORE_ID_FILE};
-use crate::directory::startup;
-use crate::env::disk::Disk;
-use crate::log::atomic_write::{self, write_atomically};
-use crate::log::write_error::WriteError;
-use crate::metadata::image::MetadataImage;
-use crate::protocol::messages::broker_registration_request::BrokerRegistrationRequest;
-use crate::types::NodeId;
+use ottla_config::config::broker::BrokerConfig;
+use ottla_controller::controller::brokers::EPOCH_WITHOUT_RESTORE;
+use ottla_metadata::image::MetadataImage;
+use ottla_protocol::messages::broker_registration_request::BrokerRegistrationRequest;
+use ottla_storage::directory::error::{DirectoryError, RESTORE_ID_FILE};
+use ottla_storage::directory::startup;
+use ottla_storage::log::atomic_write::{self, write_atomically};
+use ottla_storage::log::write_error::WriteError;
 
 /// Has the number of data directories over which the restore has spread the logs.
 const COUNT_FILE: &str = "restore.directories";

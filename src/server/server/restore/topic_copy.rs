@@ -5,26 +5,27 @@ use std::collections::BTreeMap;
 use std::slice;
 use std::time::Duration;
 
+use ottla_admin::queues::letters;
+use ottla_admin::topics::{Creation, NewTopic};
+use ottla_base::env::Env;
+use ottla_base::types::cold::ColdCollect;
+use ottla_client::client::producer::batch::Outcome;
+use ottla_client::client::producer::{Producer, ProducerOptions};
+use ottla_client::client::{CallError, Client, Topic, check_error_code};
+use ottla_config::config::layers::Layers;
+use ottla_config::config::replicas::{FULL_FACTOR, is_derived};
+use ottla_config::config::schemas::OF_TOPICS;
+use ottla_config::config::store::TIERED;
+use ottla_controller::controller::replication_factor::{FewReplicas, few_replicas};
+use ottla_metadata::image::ConfigResource;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::build::NewRecord;
+use ottla_protocol::wire::Text;
+use ottla_storage::remote::bucket::RemoteError;
+use ottla_storage::remote::point_reader::{PointReader, StoredLog};
+
 use super::transactions::CommitDecisions;
-use crate::admin::queues::letters;
-use crate::admin::topics::{Creation, NewTopic};
-use crate::client::producer::batch::Outcome;
-use crate::client::producer::{Producer, ProducerOptions};
-use crate::client::{CallError, Client, Topic, check_error_code};
-use crate::config::layers::Layers;
-use crate::config::replicas::{FULL_FACTOR, is_derived};
-use crate::config::schemas::OF_TOPICS;
-use crate::config::store::TIERED;
-use crate::controller::replication_factor::{FewReplicas, few_replicas};
-use crate::env::Env;
-use crate::metadata::image::ConfigResource;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::records::batch::Batch;
-use crate::protocol::records::build::NewRecord;
-use crate::protocol::wire::Text;
-use crate::remote::bucket::RemoteError;
-use crate::remote::point_reader::{PointReader, StoredLog};
-use crate::types::cold::ColdCollect;
 
 const DECOMPRESSED_BYTES_MAX: usize = 1 << 30;
 /// Before compression.
@@ -91,7 +92,7 @@ impl<'a> TopicCopy<'a> {
         // The registry may have lost the schemas, too, and has no subject of the new name.
         let mut options = self.options();
         // The records get new offsets, so the new topic is no mirror.
-        options.remove(crate::config::mirror::SOURCE);
+        options.remove(ottla_config::config::mirror::SOURCE);
         for name in OF_TOPICS.iter().map(|option| option.name) {
             if options.remove(name).is_some() {
                 on_warning(&format!(

@@ -7,20 +7,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_base::types::{ProducerId, ProducerIdAndEpoch, TopicId};
 use ottla_coordinator::runtime::{Record, ReplayError};
 use ottla_coordinator::transaction::state::{EPOCHS_RAISED_SINCE, TransactionState};
 use ottla_coordinator::transaction::{self, record};
-
-use crate::log::txn_marker::TxnMarker;
-use crate::metadata::topic::Topic;
-use crate::protocol::records::batch::Batch;
-use crate::protocol::wire::Text;
-use crate::remote::bucket::RemoteError;
-use crate::remote::format::{ObjectError, folder_of};
-use crate::remote::point::RestorePoint;
-use crate::remote::point_reader::{PointReader, StoredLog};
-use crate::remote::uncommitted::UncommittedBatches;
-use crate::types::{ProducerId, ProducerIdAndEpoch, TopicId};
+use ottla_metadata::topic::Topic;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::wire::Text;
+use ottla_storage::log::txn_marker::TxnMarker;
+use ottla_storage::remote::bucket::RemoteError;
+use ottla_storage::remote::format::{ObjectError, folder_of};
+use ottla_storage::remote::point::RestorePoint;
+use ottla_storage::remote::point_reader::{PointReader, StoredLog};
+use ottla_storage::remote::uncommitted::UncommittedBatches;
 
 const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
 /// The coordinator epoch of a marker that no coordinator has sent.

@@ -6,14 +6,15 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use ottla_base::types::bound::Bound;
+use ottla_broker::broker::registration::{self, RegisterError};
+use ottla_controller::controller::testing::TestController;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
+use ottla_protocol::messages::broker_registration_request::BrokerRegistrationRequest;
+use ottla_storage::directory::removal_delay::RemovalDelay;
+
 use super::*;
-use crate::broker::registration::{self, RegisterError};
-use crate::controller::testing::TestController;
-use crate::directory::removal_delay::RemovalDelay;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
-use crate::protocol::messages::broker_registration_request::BrokerRegistrationRequest;
-use crate::types::bound::Bound;
 
 /// Has the controller take another process for this broker. Returns the registration of that process.
 async fn replace_registration(world: &World) -> BrokerRegistrationRequest {

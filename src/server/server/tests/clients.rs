@@ -1,11 +1,12 @@
 //! What the requests of a connection leave in the broker's report of its clients.
 
+use ottla_admin::clients::report::{CLIENTS_MARK, Entry, Query, Report};
+use ottla_protocol::messages::create_acls_request::{AclCreation, CreateAclsRequest};
+use ottla_protocol::messages::heartbeat_request::HeartbeatRequest;
+use ottla_security::acl::{Operation, PatternType, Permission, ResourceType};
+
 use super::private_protocols::{frame, send, start};
 use super::*;
-use crate::admin::clients::report::{CLIENTS_MARK, Entry, Query, Report};
-use crate::protocol::messages::create_acls_request::{AclCreation, CreateAclsRequest};
-use crate::protocol::messages::heartbeat_request::HeartbeatRequest;
-use crate::security::acl::{Operation, PatternType, Permission, ResourceType};
 
 /// The report has only the entries of `Peer`s.
 async fn report_for(world: &World, user: &str) -> Report {

@@ -1,20 +1,20 @@
 //! Three nodes in one world of memory, each broker and controller, each with tasks of its own: so one can be
 //! killed while the others go on. Their time is virtual, and each run of a test is the same.
 
+use ottla_base::types::{NodeId, Offset};
+use ottla_client::client::fetch::{FetchOptions, FetchTarget};
+use ottla_client::client::producer::batch::Outcome;
+use ottla_client::client::producer::{Producer, ProducerOptions};
+use ottla_client::client::{Client, ClientOptions, Topic};
+use ottla_config::config::builder::{ExpectedCluster, StartupConfig};
 use ottla_testkit::memory::MemoryDisk;
 use ottla_testkit::memory::scheduler::Process;
 use tokio::sync::oneshot;
 
 use self::virtual_time::{now, run, run_with_seed, sleep, test_process, timeout};
 use super::*;
-use crate::client::fetch::{FetchOptions, FetchTarget};
-use crate::client::producer::batch::Outcome;
-use crate::client::producer::{Producer, ProducerOptions};
-use crate::client::{Client, ClientOptions, Topic};
-use crate::config::builder::{ExpectedCluster, StartupConfig};
 use crate::server::format::{self, FirstVoters};
 use crate::server::node::Ready;
-use crate::types::{NodeId, Offset};
 
 mod addresses;
 mod compaction;
@@ -234,7 +234,7 @@ impl Cluster {
     }
 
     async fn wait_for_isr(&self, topic: &Topic, len: usize) {
-        use crate::protocol::messages::metadata_request::MetadataRequest;
+        use ottla_protocol::messages::metadata_request::MetadataRequest;
         let everything = MetadataRequest { topics: None, ..MetadataRequest::default() };
         let wait = async {
             loop {

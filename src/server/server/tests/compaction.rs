@@ -1,7 +1,8 @@
 //! A compacted topic on a whole node.
 
+use ottla_protocol::records::batch::Batch;
+
 use super::*;
-use crate::protocol::records::batch::Batch;
 
 const KEYS: u8 = 100;
 

@@ -1,10 +1,11 @@
 //! Small requests for large responses wait for their memory, and keep nobody else waiting.
 
+use ottla_protocol::messages::list_config_resources_request::ListConfigResourcesRequest;
+use ottla_protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
+use ottla_protocol::messages::offset_fetch_request::OffsetFetchRequest;
+use ottla_security::budget::Spender;
+
 use super::*;
-use crate::protocol::messages::list_config_resources_request::ListConfigResourcesRequest;
-use crate::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
-use crate::protocol::messages::offset_fetch_request::OffsetFetchRequest;
-use crate::security::budget::Spender;
 
 const METADATA: i16 = 12;
 /// The metadata of so many partitions is a large response.

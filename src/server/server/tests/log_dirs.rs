@@ -1,13 +1,14 @@
 //! Replicas that move from one log directory to another.
 
-use super::*;
-use crate::env::disk::Disk;
-use crate::protocol::messages::alter_replica_log_dirs_request::{
+use ottla_base::env::disk::Disk;
+use ottla_protocol::messages::alter_replica_log_dirs_request::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
 };
-use crate::protocol::messages::describe_log_dirs_request::DescribeLogDirsRequest;
-use crate::protocol::messages::describe_log_dirs_response::DescribeLogDirsTopic;
-use crate::protocol::records::batch::Batch;
+use ottla_protocol::messages::describe_log_dirs_request::DescribeLogDirsRequest;
+use ottla_protocol::messages::describe_log_dirs_response::DescribeLogDirsTopic;
+use ottla_protocol::records::batch::Batch;
+
+use super::*;
 
 const OPTIONS: [(&str, &str); 2] =
     [("log.dirs", "/disk/a,/disk/b"), ("log.segment.bytes", "1048576")];
@@ -147,7 +148,7 @@ async fn a_log_that_is_gone_does_not_begin_empty_in_another_directory() {
 
 #[tokio::test]
 async fn the_metadata_does_not_wait_until_a_full_disk_has_freed_a_deleted_topic() {
-    use crate::protocol::messages::delete_topics_request::DeleteTopicsRequest;
+    use ottla_protocol::messages::delete_topics_request::DeleteTopicsRequest;
 
     let world = World::start(&[]).await;
     let mut peer = world.connect().await;
@@ -180,7 +181,7 @@ async fn the_metadata_does_not_wait_until_a_full_disk_has_freed_a_deleted_topic(
 
 #[tokio::test]
 async fn a_deleted_topic_leaves_a_disk_that_becomes_full_afterwards() {
-    use crate::protocol::messages::delete_topics_request::DeleteTopicsRequest;
+    use ottla_protocol::messages::delete_topics_request::DeleteTopicsRequest;
 
     let world = World::start(&[]).await;
     let mut peer = world.connect().await;

@@ -1,7 +1,8 @@
 //! Clients that hold the memory for requests must not keep others waiting for long.
 
+use ottla_protocol::messages::fetch_request::ForgottenTopic;
+
 use super::*;
-use crate::protocol::messages::fetch_request::ForgottenTopic;
 
 const FETCH: i16 = 11;
 const BUDGET: (&str, &str) = ("queued.max.request.bytes", "65536");

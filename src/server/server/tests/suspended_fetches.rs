@@ -1,9 +1,10 @@
 //! Many waiting consumers. The clock stands still unless a test moves it, so a request that is
 //! answered has waited for no other one to expire.
 
+use ottla_base::types::work_count::WorkCount;
+use ottla_protocol::messages::fetch_response::FetchResponse;
+
 use super::*;
-use crate::protocol::messages::fetch_response::FetchResponse;
-use crate::types::work_count::WorkCount;
 
 const FETCH: i16 = 12;
 /// A hundredth of the default, so that 100 consumers stand for 10,000.

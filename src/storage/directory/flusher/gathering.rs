@@ -8,7 +8,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use crate::types::Instant;
+use ottla_base::types::Instant;
 
 /// Two requests could also come from a client that sends at a steady rate. A flush of many has
 /// enough already.
@@ -114,8 +114,9 @@ impl Gathering {
 mod tests {
     use std::collections::VecDeque;
 
+    use ottla_protocol::records::crc;
+
     use super::*;
-    use crate::protocol::records::crc;
 
     const FLUSH_TIME: Duration = Duration::from_millis(1);
     const FLUSHES: usize = 20_000;

@@ -6,12 +6,13 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use ottla_base::env::Env;
+use ottla_base::env::disk::File;
+use ottla_base::types::bound::Bound;
+
 use super::{DirectoryOffline, FLUSHING, Flushable, Phase, Shared, WRITE_BACK};
 use crate::directory::batch_sync::sync_batch;
-use crate::env::Env;
-use crate::env::disk::File;
 use crate::log::flush_batch::FlushBatch;
-use crate::types::bound::Bound;
 
 #[derive(Default)]
 pub(super) struct InPlaceQueue {

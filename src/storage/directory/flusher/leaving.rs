@@ -7,8 +7,9 @@
 
 use std::sync::Arc;
 
+use ottla_base::types::TopicIdPartition;
+
 use super::{DirectoryOffline, FLUSHING, Flushable, Flusher, Shared};
-use crate::types::TopicIdPartition;
 
 /// While this exists, the log syncs in place.
 struct Leaving<'a> {

@@ -5,19 +5,20 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::disk::DynFile;
+use ottla_base::env::{Branches, Env};
+use ottla_base::types::bound::Bound;
+use ottla_base::types::{Offset, TopicIdPartition};
+
 use super::gathering::Flushed;
 use super::{FLUSHING, Flushable, Shared, WRITE_BACK};
 use crate::directory::batch_sync::sync_batch;
 use crate::directory::journal::file::JournalFile;
 use crate::directory::journal::frame::{Append, FrameBuilder};
-use crate::env::clock::Clock;
-use crate::env::erased::disk::DynFile;
-use crate::env::{Branches, Env};
 use crate::log::flush_batch::FlushBatch;
 use crate::log::small_appends::{SmallFlush, Unflushed};
 use crate::log::write_error::WriteError;
-use crate::types::bound::Bound;
-use crate::types::{Offset, TopicIdPartition};
 
 type Voids = BTreeSet<TopicIdPartition>;
 

@@ -4,15 +4,15 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use ottla_base::env::disk::{Disk, Entry, File, Open, Space};
+use ottla_base::env::erased::disk::DynFile;
+use ottla_base::types::TopicId;
 use ottla_os::TokioEnv;
 use ottla_testkit::with_disk::WithDisk;
 use tokio::sync::Semaphore;
 
 use super::*;
-use crate::env::disk::{Disk, Entry, File, Open, Space};
-use crate::env::erased::disk::DynFile;
 use crate::log::small_appends::{AppendedBytes, BatchMark, SmallFlush};
-use crate::types::TopicId;
 
 type FakeEnv = WithDisk<FakeDisk>;
 

@@ -11,19 +11,20 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::disk::{Disk, File};
+use ottla_base::env::erased::disk::DynFile;
+use ottla_base::types::bound::Bound;
+
 use super::{DirectoryOffline, Flushable, Flusher, Phase, Queue, Shared, WRITE_BACK};
 use crate::directory::disk_errors::{DISK_FULL_RETRY_INTERVAL, Remedy};
 use crate::directory::journal;
 use crate::directory::journal::file::JournalFile;
 use crate::directory::journal::live_logs::{LiveLogs, WritebackStep};
 use crate::directory::reserve::ReserveUse;
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::disk::{Disk, File};
-use crate::env::erased::disk::DynFile;
 use crate::log::parallel::{BACKGROUND_CALLS_MAX, try_at_once, try_each};
 use crate::log::writeback::{SegmentPrefix, Writeback};
-use crate::types::bound::Bound;
 
 /// Each file of the journal has at most this fraction of the disk.
 const DISK_PARTS: u64 = 64;

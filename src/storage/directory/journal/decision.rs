@@ -1,8 +1,9 @@
 //! What a start does with the journal of one directory. Pure.
 
+use ottla_base::types::DirectoryId;
+
 use super::scan::Damage;
 use crate::directory::startup::Copies;
-use crate::types::DirectoryId;
 
 /// Whether the file `unsynced-segments` says that the journal is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,13 +6,14 @@
 use std::io::{self, IoSlice};
 use std::path::Path;
 
+use ottla_base::env::disk::{Disk, File, Open};
+use ottla_base::env::erased::disk::{DynDisk, DynFile};
+use ottla_base::types::DirectoryId;
+
 use super::frame::{BLOCK_BYTES, FrameBuilder, Header, NEW_FILE_BYTES};
 use super::{MARKER, file_path, marker_text};
-use crate::env::disk::{Disk, File, Open};
-use crate::env::erased::disk::{DynDisk, DynFile};
 use crate::log::atomic_write::write_atomically;
 use crate::log::write_error::WriteError;
-use crate::types::DirectoryId;
 
 const LABEL_END: u32 = BLOCK_BYTES as u32;
 

@@ -12,10 +12,10 @@
 //! | After kind 1, a void | nothing |
 
 use bytes::{Buf, BufMut};
+use ottla_base::types::{DirectoryId, Offset, TopicId, TopicIdPartition};
+use ottla_protocol::records;
 
 use crate::log::small_appends::BatchMark;
-use crate::protocol::records;
-use crate::types::{DirectoryId, Offset, TopicId, TopicIdPartition};
 
 pub const BLOCK_BYTES: usize = 4096;
 /// The label, and one block of zeros.

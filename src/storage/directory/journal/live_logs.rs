@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::types::{Instant, TopicIdPartition};
+use ottla_base::types::{Instant, TopicIdPartition};
 
 /// A generation lasts until the fsync of each of its logs is spread over so many bytes.
 const GENERATION_BYTES_PER_LOG: usize = 128 << 10;
@@ -163,8 +163,9 @@ impl<L: Clone> LiveLogs<L> {
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::types::TopicId;
+
     use super::*;
-    use crate::types::TopicId;
 
     const BYTES_MAX: usize = 8000;
     const LOGS: i32 = 10;

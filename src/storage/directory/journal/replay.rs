@@ -12,6 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
+use ottla_base::env::Env;
+use ottla_base::env::disk::{Disk, File, Open};
+use ottla_base::types::bound::Bound;
 use ottla_base::{error, info, warn};
 
 use super::decision::{Action, Found, Loss, Marker, Refusal, decide};
@@ -26,12 +29,9 @@ use crate::directory::error::{DirectoryError, io_error};
 use crate::directory::files::DirectoryFiles;
 use crate::directory::meta_properties::Access;
 use crate::directory::startup::Copies;
-use crate::env::Env;
-use crate::env::disk::{Disk, File, Open};
 use crate::log::atomic_write;
 use crate::log::flush_batch::FlushBatch;
 use crate::log::parallel::try_each;
-use crate::types::bound::Bound;
 
 /// Small frames are read together, also where the bound of a frame is less than a block.
 const SPAN_BYTES_MIN: usize = 8 * BLOCK_BYTES;

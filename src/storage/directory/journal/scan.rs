@@ -6,10 +6,11 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use ottla_base::types::bound::Bound;
+use ottla_base::types::{DirectoryId, Offset, TopicIdPartition};
+
 use super::decision::{Found, Misplaced, Unreadable};
 use super::frame::{BLOCK_BYTES, Entry, NEW_FILE_BYTES, UncheckedFrame};
-use crate::types::bound::Bound;
-use crate::types::{DirectoryId, Offset, TopicIdPartition};
 
 /// A frame exceeds its bound only by one append and its voids, so a greater length is corrupt.
 const FRAME_BYTES_MAX: usize = 4 * Bound::JournalFrameBytes.in_production();

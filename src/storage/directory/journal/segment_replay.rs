@@ -7,14 +7,14 @@ use std::io::{self, IoSlice};
 use std::ops::Range;
 
 use bytes::Bytes;
+use ottla_base::env::disk::File;
+use ottla_base::env::erased::disk::DynFile;
+use ottla_base::types::Offset;
+use ottla_protocol::records::batch::{Batch, BatchHeader, HEADER_BYTES};
 
 use super::frame::{Append, BLOCK_BYTES};
-use crate::env::disk::File;
-use crate::env::erased::disk::DynFile;
 use crate::log::small_appends::BatchMark;
 use crate::log::write_error::is_out_of_resources;
-use crate::protocol::records::batch::{Batch, BatchHeader, HEADER_BYTES};
-use crate::types::Offset;
 
 const READ_BYTES: usize = 1 << 20;
 

@@ -5,7 +5,11 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use ottla_base::env::disk::{Disk, File, Open};
+use ottla_base::env::erased::disk::{DynDisk, DynFile};
+use ottla_base::types::{Offset, TopicId, TopicIdPartition};
 use ottla_base::{error, warn};
+use ottla_protocol::records::batch::BatchHeader;
 
 use super::decision::Marker;
 use super::frame::Append;
@@ -15,13 +19,9 @@ use crate::directory::LogDirectory;
 use crate::directory::error::{DirectoryError, io_error};
 use crate::directory::name::{LogState, TopicPartition};
 use crate::directory::reserve::ReserveUse;
-use crate::env::disk::{Disk, File, Open};
-use crate::env::erased::disk::{DynDisk, DynFile};
 use crate::log::atomic_write;
 use crate::log::partition_metadata::{self, PARTITION_METADATA_FILE};
 use crate::log::segment::{FileKind, parse_name, segment_path};
-use crate::protocol::records::batch::BatchHeader;
-use crate::types::{Offset, TopicId, TopicIdPartition};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SegmentId {

@@ -8,14 +8,14 @@ use std::ops::Range;
 use std::sync::{Arc, MutexGuard};
 
 use ottla_base::debug;
+use ottla_base::env::disk::{Disk, File};
+use ottla_base::env::erased::disk::DynFile;
+use ottla_base::types::{Offset, TopicIdPartition};
+use ottla_protocol::records;
 use serde::{Deserialize, Serialize};
 
 use super::{MetadataOffsetFile, SLOT_BYTES, SLOTS};
 use crate::directory::LogDirectory;
-use crate::env::disk::{Disk, File};
-use crate::env::erased::disk::DynFile;
-use crate::protocol::records;
-use crate::types::{Offset, TopicIdPartition};
 
 const POSITION: u64 = SLOTS * SLOT_BYTES;
 
@@ -91,13 +91,13 @@ impl LogDirectory {
 mod tests {
     use std::path::Path;
 
+    use ottla_base::env::Env;
+    use ottla_base::types::TopicId;
     use ottla_os::TokioEnv;
     use ottla_testkit::memory::MemoryEnv;
 
     use super::super::FILE_NAME;
     use super::*;
-    use crate::env::Env;
-    use crate::types::TopicId;
 
     #[tokio::test]
     async fn the_place_outlives_the_process_unless_a_bit_flips_and_leaves_the_offset_alone() {

@@ -4,8 +4,9 @@
 //! `first_dirty` were cleaned earlier. They are read again, because there may be newer records for their
 //! keys now.
 
+use ottla_base::types::Offset;
+
 use crate::log::retention::SegmentSummary;
-use crate::types::Offset;
 
 /// The part of a log that a cleaning would read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,22 +6,22 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::env::disk::{Disk, File, Open};
-use crate::env::{Branches, Env, FileOf};
-use crate::log::LogConfig;
+use ottla_base::env::disk::{Disk, File, Open};
+use ottla_base::env::{Branches, Env, FileOf};
+use ottla_base::types::Offset;
+use ottla_base::types::bound::Bound;
+use ottla_protocol::records::batch::{Batch, BatchHeader};
+
 use crate::log::cleaner::CleanError;
 use crate::log::cleaner::filter::FilteredBatches;
 use crate::log::cleaner::replacement::SegmentReplacement;
-use crate::log::deleted_files;
 use crate::log::handles::Hold;
 use crate::log::index::{OffsetEntry, SegmentIndex};
 use crate::log::read::{LogView, SegmentView};
 use crate::log::segment::{ClosedSegment, FileKind, Measured, cleaned_segment_path};
 use crate::log::txn_index::AbortedTxn;
 use crate::log::write_error::WriteError;
-use crate::protocol::records::batch::{Batch, BatchHeader};
-use crate::types::Offset;
-use crate::types::bound::Bound;
+use crate::log::{LogConfig, deleted_files};
 
 const KINDS: [FileKind; 4] =
     [FileKind::Log, FileKind::Index, FileKind::TimeIndex, FileKind::TxnIndex];

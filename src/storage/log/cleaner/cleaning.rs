@@ -7,7 +7,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::env::{Env, FileOf};
+use ottla_base::env::{Env, FileOf};
+use ottla_base::types::{LeaderEpoch, Offset, ProducerId};
+use ottla_protocol::records::batch::Batch;
+
 use crate::log::LogConfig;
 use crate::log::cleaner::cleanable::CleanableRange;
 use crate::log::cleaner::cleaned_segment::CleanedSegment;
@@ -22,8 +25,6 @@ use crate::log::deletion::sync_producers;
 use crate::log::read::{LogView, ReadError, SegmentView};
 use crate::log::scan::{BatchScanner, Step};
 use crate::log::segment::Measured;
-use crate::protocol::records::batch::Batch;
-use crate::types::{LeaderEpoch, Offset, ProducerId};
 
 pub struct LogCleaning<E: Env> {
     pub(super) view: LogView<E>,
@@ -204,7 +205,7 @@ struct SegmentReader<F> {
     bytes: u32,
 }
 
-impl<F: crate::env::disk::File> SegmentReader<F> {
+impl<F: ottla_base::env::disk::File> SegmentReader<F> {
     async fn next<E: Env>(
         &mut self,
         throttle: &mut Throttle<E>,

@@ -1,11 +1,12 @@
 //! The first pass over a log that is cleaned: finds the latest offset of each key in its dirty part. Pure.
 
+use ottla_base::types::Offset;
+use ottla_protocol::records::batch::Batch;
+
 use crate::log::cleaner::filter::UnreadableBatch;
 use crate::log::cleaner::hashed_records::HashedRecords;
 use crate::log::cleaner::offset_map::OffsetMap;
 use crate::log::cleaner::transactions::Transactions;
-use crate::protocol::records::batch::Batch;
-use crate::types::Offset;
 
 pub struct DirtyKeys {
     pub latest: OffsetMap,

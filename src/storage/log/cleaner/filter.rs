@@ -11,13 +11,14 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use ottla_base::types::{LeaderEpoch, Offset, ProducerId};
+use ottla_protocol::records::batch::{Batch, BatchHeader};
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, Producer};
+use ottla_protocol::records::record::Record;
+
 use crate::log::cleaner::hashed_records::HashedRecords;
 use crate::log::cleaner::offset_map::{KeyHash, OffsetMap};
 use crate::log::cleaner::transactions::Transactions;
-use crate::protocol::records::batch::{Batch, BatchHeader};
-use crate::protocol::records::build::{BatchBuilder, BatchOptions, Producer};
-use crate::protocol::records::record::Record;
-use crate::types::{LeaderEpoch, Offset, ProducerId};
 
 /// The most bytes of one batch after decompression.
 const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
@@ -220,13 +221,13 @@ fn options(batch: &Batch) -> BatchOptions {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use ottla_protocol::records::build::NewRecord;
+    use ottla_protocol::records::control::ControlType;
 
     use super::*;
     use crate::log::cleaner::dirty_keys::DirtyKeys;
     use crate::log::producer_state::EndTxnMarker;
     use crate::log::txn_index::{self, AbortedTxn};
-    use crate::protocol::records::build::NewRecord;
-    use crate::protocol::records::control::ControlType;
 
     const NOW_MS: i64 = 1_000_000;
     const RETENTION_MS: i64 = 5000;

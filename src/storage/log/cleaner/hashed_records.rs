@@ -5,8 +5,9 @@
 
 use std::collections::VecDeque;
 
+use ottla_protocol::records::record::Record;
+
 use crate::log::cleaner::offset_map::{KeyHash, OffsetMap};
-use crate::protocol::records::record::Record;
 
 /// About twice the loads that a core can have under way.
 const READ_AHEAD_RECORDS: usize = 32;

@@ -3,9 +3,8 @@
 //! Instead of keys it stores keyed hashes of 128 bits. Each map has a new random hash key, so nobody can
 //! choose two keys that collide. Uses open addressing. Pure.
 
+use ottla_base::types::Offset;
 use siphasher::sip128::{Hash128, SipHasher13};
-
-use crate::types::Offset;
 
 /// The hash of a key, and its latest offset plus one. 0 marks a free entry.
 type Entry = [u64; 3];

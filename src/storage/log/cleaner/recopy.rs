@@ -9,7 +9,10 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::env::Env;
+use ottla_base::env::Env;
+use ottla_base::types::Offset;
+use ottla_protocol::records::batch::Batch;
+
 use crate::log::cleaner::CleanError;
 use crate::log::cleaner::cleaned_segment::CleanedSegment;
 use crate::log::cleaner::filter::FilteredBatches;
@@ -22,8 +25,6 @@ use crate::log::segment::Measured;
 use crate::log::verify::Expected;
 use crate::log::write_error::WriteError;
 use crate::log::{Log, LogConfig, txn_index};
-use crate::protocol::records::batch::Batch;
-use crate::types::Offset;
 
 #[must_use = "it is finished or discarded"]
 pub(crate) struct Recopy<E: Env> {

@@ -13,8 +13,10 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::env::disk::Disk;
-use crate::env::{Env, FileOf};
+use ottla_base::env::disk::Disk;
+use ottla_base::env::{Env, FileOf};
+use ottla_base::types::Offset;
+
 use crate::log::deleted_files;
 use crate::log::handles::{self, Hold};
 use crate::log::segment::{
@@ -22,7 +24,6 @@ use crate::log::segment::{
     swap_segment_path,
 };
 use crate::log::write_error::WriteError;
-use crate::types::Offset;
 
 /// A cleaned segment whose files are durable, and end in `.cleaned`.
 #[must_use = "it takes the place of others, or is discarded"]

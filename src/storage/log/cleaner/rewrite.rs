@@ -1,8 +1,11 @@
 //! Copies one damaged segment, batch by batch, into the files that a cleaning would write. The caller
 //! fills the holes.
 
-use crate::env::Env;
-use crate::env::disk::{Disk, File, Open};
+use ottla_base::env::Env;
+use ottla_base::env::disk::{Disk, File, Open};
+use ottla_base::types::Offset;
+use ottla_protocol::records::batch::Batch;
+
 use crate::log::Log;
 use crate::log::cleaner::CleanError;
 use crate::log::cleaner::cleaned_segment::CleanedSegment;
@@ -15,8 +18,6 @@ use crate::log::segment::{FileKind, Measured, cleaned_segment_path};
 use crate::log::txn_index::{self, AbortedTxn};
 use crate::log::verify::{Hole, Piece, SegmentVerifier};
 use crate::log::write_error::WriteError;
-use crate::protocol::records::batch::Batch;
-use crate::types::Offset;
 
 const WRITE_BYTES: usize = 1 << 20;
 const UNFINISHED: &str = "a finished rewrite is not used again";

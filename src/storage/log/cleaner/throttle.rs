@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::env::Env;
-use crate::env::clock::Clock;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::types::Instant;
+
 use crate::log::cleaner::CleanError;
-use crate::types::Instant;
 
 /// The longest pause, so that an interruption is noticed soon.
 const PAUSE_MAX: Duration = Duration::from_millis(200);

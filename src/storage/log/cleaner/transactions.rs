@@ -3,9 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_base::types::{Offset, ProducerId};
+use ottla_protocol::records::batch::Batch;
+
 use crate::log::txn_index::{self, AbortedTxn};
-use crate::protocol::records::batch::Batch;
-use crate::types::{Offset, ProducerId};
 
 /// The state after the batches so far.
 #[derive(Clone, Debug, Default)]
@@ -57,10 +58,10 @@ impl Transactions {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use ottla_protocol::records::build::{BatchBuilder, BatchOptions, Producer};
+    use ottla_protocol::records::control::ControlType;
 
     use super::*;
-    use crate::protocol::records::build::{BatchBuilder, BatchOptions, Producer};
-    use crate::protocol::records::control::ControlType;
 
     #[test]
     fn a_control_record_that_is_no_marker_stays() {

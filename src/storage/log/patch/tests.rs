@@ -1,8 +1,9 @@
 //! Tests of which copies may fill a hole. The hole has had the offsets 4 to 6.
 
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+
 use super::*;
 use crate::log::epochs::LeaderEpochs;
-use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 
 const EPOCH: LeaderEpoch = LeaderEpoch(3);
 const WRITTEN_MS: i64 = 1000;

@@ -1,10 +1,10 @@
 use bytes::Bytes;
+use ottla_base::types::LeaderEpoch;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::build::{self, BatchBuilder, BatchOptions, NewRecord};
+use ottla_protocol::records::control::ControlType;
 
 use super::*;
-use crate::protocol::records::batch::Batch;
-use crate::protocol::records::build::{self, BatchBuilder, BatchOptions, NewRecord};
-use crate::protocol::records::control::ControlType;
-use crate::types::LeaderEpoch;
 
 const ID: ProducerId = ProducerId(7);
 const CLIENT: AppendOrigin = AppendOrigin::Client;

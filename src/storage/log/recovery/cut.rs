@@ -6,10 +6,11 @@
 
 use std::fmt;
 
+use ottla_base::types::Offset;
+use ottla_protocol::records::batch::{BatchError, BatchHeader, HEADER_BYTES};
+
 use super::facts::{Flaw, Known, LoadedSegment};
 use super::step::{FileName, listed};
-use crate::protocol::records::batch::{BatchError, BatchHeader, HEADER_BYTES};
-use crate::types::Offset;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cut {

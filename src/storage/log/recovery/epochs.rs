@@ -3,17 +3,18 @@
 
 use std::io;
 
+use ottla_base::env::Env;
+use ottla_base::types::Offset;
+
 use super::facts::{Known, LogFiles};
 use super::plan::epochs::{self, Comparison};
 use super::step::FileName;
 use super::{Place, load, observe};
-use crate::env::Env;
 use crate::log::checksums::LogChecksums;
 use crate::log::epochs::LeaderEpochs;
 use crate::log::read::{ReadError, ignore_unreadable};
 use crate::log::unopened::segments_of_unknown_end;
 use crate::log::verify::UNKNOWN_END;
-use crate::types::Offset;
 
 pub struct FoundEpochs {
     pub epochs: LeaderEpochs,

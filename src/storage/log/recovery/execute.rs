@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::path::Path;
 
+use ottla_base::env::disk::{Disk, File, Open};
+use ottla_base::env::{Env, FileOf};
+use ottla_base::types::Offset;
 use ottla_base::{error, info, warn};
 
 use super::cut::{Cut, Evidence, Reason};
 use super::facts::Known;
 use super::step::{FileName, Role, Stage, Step};
 use super::{Place, index_files, observe, second_look};
-use crate::env::disk::{Disk, File, Open};
-use crate::env::{Env, FileOf};
 use crate::log::atomic_write::{write_atomically, write_unsynced};
 use crate::log::deleted_files::{self, remove_if_exists, remove_index, remove_segment};
 use crate::log::index::SegmentIndex;
@@ -20,7 +21,6 @@ use crate::log::partition_metadata;
 use crate::log::segment::FileKind;
 use crate::log::unwritten_indexes::UnwrittenIndexes;
 use crate::log::write_error::{WriteError, is_disk_full, is_out_of_resources};
-use crate::types::Offset;
 
 /// What a plan has left, beside its files.
 pub struct Outcome<F> {

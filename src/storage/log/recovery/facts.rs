@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use ottla_base::types::{LeaderEpoch, Offset, TopicId};
+use ottla_protocol::records::batch::{BatchError, BatchHeader};
+
 use super::{CheckpointState, KnownState};
 use crate::log::LogConfig;
 use crate::log::index::SegmentIndex;
-use crate::protocol::records::batch::{BatchError, BatchHeader};
-use crate::types::{LeaderEpoch, Offset, TopicId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LastStop {

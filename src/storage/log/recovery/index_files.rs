@@ -3,13 +3,14 @@
 use std::io::{self, IoSlice};
 use std::path::Path;
 
-use crate::env::disk::{Disk, File, Open};
-use crate::env::{Env, FileOf};
+use ottla_base::env::disk::{Disk, File, Open};
+use ottla_base::env::{Env, FileOf};
+use ottla_base::types::Offset;
+
 use crate::log::atomic_write::write_atomically;
 use crate::log::index::SegmentIndex;
 use crate::log::segment::{FileKind, segment_path};
 use crate::log::write_error::WriteError;
-use crate::types::Offset;
 
 /// An index file with more entries than its segment needs.
 pub struct LongerIndex<F> {

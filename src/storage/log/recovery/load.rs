@@ -7,11 +7,14 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
+use ottla_base::env::disk::{Disk, File, Open};
+use ottla_base::env::{Env, FileOf};
+use ottla_base::types::{LeaderEpoch, Offset};
+use ottla_protocol::records::batch::BatchHeader;
+
 use super::Place;
 use super::facts::{Flaw, Known, LoadedSegment, SegmentFiles};
 use super::plan::batch::{self, learn_epoch, out_of_place};
-use crate::env::disk::{Disk, File, Open};
-use crate::env::{Env, FileOf};
 use crate::log::LogConfig;
 use crate::log::epochs::LeaderEpochs;
 use crate::log::index::{self, OffsetEntry, SegmentIndex, TimeEntry};
@@ -19,8 +22,6 @@ use crate::log::largest_timestamp::TIME_CHECK_BYTES_MAX;
 use crate::log::read::ignore_unreadable;
 use crate::log::scan::{BatchScanner, Step};
 use crate::log::segment::{FileKind, segment_path};
-use crate::protocol::records::batch::BatchHeader;
-use crate::types::{LeaderEpoch, Offset};
 
 /// The index entry at which to begin.
 struct Entry {

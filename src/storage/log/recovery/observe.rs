@@ -2,6 +2,10 @@
 
 use std::io;
 
+use ottla_base::env::Env;
+use ottla_base::env::disk::{Disk, File};
+use ottla_base::types::{Offset, TopicId};
+
 use super::cut::Evidence;
 use super::facts::{Flaw, Known, LoadedSegment, LogFiles, SegmentFiles};
 use super::plan::batch;
@@ -10,8 +14,6 @@ use super::plan::end::{self, Behind, Scan};
 use super::plan::names::{Names, Swap};
 use super::step::{FileName, Stage};
 use super::{Place, in_file, load};
-use crate::env::Env;
-use crate::env::disk::{Disk, File};
 use crate::log::checksums::{CHECKSUMS_FILE, LogChecksums};
 use crate::log::derive::SegmentDeriver;
 use crate::log::epochs::LeaderEpochs;
@@ -22,7 +24,6 @@ use crate::log::segment::FileKind;
 use crate::log::unopened::has_intact_batch_from;
 use crate::log::verify::UNKNOWN_END;
 use crate::log::{old_format, partition_metadata};
-use crate::types::{Offset, TopicId};
 
 /// The largest text file in the directory of a log.
 const TEXT_BYTES_MAX: u32 = 16 << 20;

@@ -3,6 +3,10 @@
 use std::io;
 use std::sync::Arc;
 
+use ottla_base::env::disk::Disk;
+use ottla_base::env::{Env, FileOf};
+use ottla_base::types::{Offset, TopicId};
+
 use super::cut::Reason;
 use super::epochs::{self, Bases, EpochFile, FoundEpochs};
 use super::execute::{Outcome, execute};
@@ -15,8 +19,6 @@ use super::replay::{Replay, ReplayRange, RestoredProducers};
 use super::step::{FileName, Role, Step};
 use super::txn_indexes::{self, TxnIndexReader};
 use super::{Place, RecoveryReport, observe, plan};
-use crate::env::disk::Disk;
-use crate::env::{Env, FileOf};
 use crate::log::active_segment::ActiveSegment;
 use crate::log::checkpoint::PendingCheckpoint;
 use crate::log::checksums::LogChecksums;
@@ -29,7 +31,6 @@ use crate::log::segment::{ClosedSegment, FileKind};
 use crate::log::segments::Segments;
 use crate::log::txn_index::TxnChecksum;
 use crate::log::{Log, producer_snapshot};
-use crate::types::{Offset, TopicId};
 
 pub struct Opening<'a, E: Env> {
     place: Place<'a, E>,

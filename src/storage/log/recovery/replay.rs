@@ -4,22 +4,21 @@
 use std::io;
 use std::ops::Range;
 
+use ottla_base::env::disk::{Disk, File, Open};
+use ottla_base::env::{Env, FileOf};
+use ottla_base::types::{Offset, ProducerId};
 use ottla_base::warn;
+use ottla_protocol::records::batch::BatchHeader;
 
 use super::step::FileName;
-use crate::env::disk::{Disk, File, Open};
-use crate::env::{Env, FileOf};
 use crate::log::deleted_files::remove_if_exists;
-use crate::log::index;
-use crate::log::producer_snapshot;
 use crate::log::producer_state::ProducerStates;
 use crate::log::read::{LogView, ReadError, SegmentView};
 use crate::log::scan::{BatchScanner, Step};
 use crate::log::segment::{FileKind, segment_path};
 use crate::log::txn_index::{self, AbortedTxn, MARKER_BYTES_MAX};
 use crate::log::write_error::is_out_of_resources;
-use crate::protocol::records::batch::BatchHeader;
-use crate::types::{Offset, ProducerId};
+use crate::log::{index, producer_snapshot};
 
 /// The largest snapshot that is read.
 const SNAPSHOT_BYTES_MAX: u64 = 1 << 30;

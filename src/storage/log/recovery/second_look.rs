@@ -5,14 +5,15 @@
 
 use std::io;
 
+use ottla_base::env::Env;
+use ottla_base::env::disk::{Disk, File};
+use ottla_protocol::records;
+use ottla_protocol::records::batch::{BatchError, BatchHeader, HEADER_BYTES};
+
 use super::Place;
 use super::cut::{Evidence, SecondLook};
 use super::facts::Flaw;
-use crate::env::Env;
-use crate::env::disk::{Disk, File};
 use crate::log::scan::{CHECKED_AT, CHUNK_BYTES_MAX};
-use crate::protocol::records;
-use crate::protocol::records::batch::{BatchError, BatchHeader, HEADER_BYTES};
 
 /// Fails unless the file shows the same as at the first look.
 pub async fn confirm<E: Env>(place: &Place<'_, E>, evidence: &Evidence) -> io::Result<()> {

@@ -2,13 +2,14 @@
 
 use std::fmt;
 
+use ottla_base::types::Offset;
+
 use super::cut::Cut;
 use crate::log::checkpoint::LEADER_EPOCH_FILE;
 use crate::log::index::SegmentIndex;
 use crate::log::partition_metadata::PARTITION_METADATA_FILE;
 use crate::log::segment::{FileKind, parse_name};
 use crate::log::txn_index::ENTRY_BYTES;
-use crate::types::Offset;
 
 /// A file in the directory of a log.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

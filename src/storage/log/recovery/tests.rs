@@ -12,19 +12,19 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
+use ottla_base::env::Env;
+use ottla_base::types::Offset;
 use ottla_os::TokioEnv;
+use ottla_protocol::records::batch::Batch;
 use ottla_testkit::memory::{Call, MemoryDisk, MemoryEnv, settle};
 
 use self::script::{DIR, Script};
 use super::facts::Known;
 use super::opening::{Failure, Mode, Opening};
 use super::{KnownState, OpenError, Place, RecoveredLog, explain};
-use crate::env::Env;
 use crate::log::Log;
 use crate::log::segment::{FileKind, parse_name};
 use crate::log::write_error::is_too_many_open_files;
-use crate::protocol::records::batch::Batch;
-use crate::types::Offset;
 
 mod guard;
 mod script;

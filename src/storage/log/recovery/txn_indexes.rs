@@ -3,20 +3,20 @@
 
 use std::io;
 
-use super::Place;
+use ottla_base::env::Env;
+use ottla_base::env::disk::Disk;
+use ottla_base::types::Offset;
+
 use super::facts::Known;
 use super::plan::txn_index::{Derived, Segment, Stored};
-use super::replay;
 use super::step::FileName;
-use crate::env::Env;
-use crate::env::disk::Disk;
+use super::{Place, replay};
 use crate::log::atomic_write;
 use crate::log::derive::SegmentDeriver;
 use crate::log::producer_state::ProducerStates;
 use crate::log::read::{LogView, ReadError, SegmentView, ignore_unreadable};
 use crate::log::segment::FileKind;
 use crate::log::txn_index::TxnChecksum;
-use crate::types::Offset;
 
 pub struct TxnIndexReader<'a, E: Env> {
     view: &'a LogView<E>,

@@ -1,5 +1,6 @@
+use ottla_base::env::disk::Open;
+
 use super::*;
-use crate::env::disk::Open;
 use crate::log::append::AppendError;
 use crate::log::epochs::StaleLeaderEpoch;
 use crate::log::segment::{FileKind, segment_path};
@@ -291,7 +292,7 @@ fn a_trim_of_all_records_ends_only_a_segment_that_is_worth_freeing() {
         for _ in 0..20 {
             assert_eq!(append_and_trim(100).await, 1);
         }
-        let large = crate::types::bound::Bound::TrimmedSegmentBytes.in_production();
+        let large = ottla_base::types::bound::Bound::TrimmedSegmentBytes.in_production();
         assert_eq!(append_and_trim(large).await, 1);
         assert_eq!(append_and_trim(100).await, 2);
         assert_eq!(append_and_trim(100).await, 2);

@@ -1,5 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla_protocol::records::control::ControlType;
 use proptest::prelude::*;
 
 use super::*;
@@ -11,7 +12,6 @@ use crate::log::segment::{
     FILE_KINDS, FileKind, cleaned_segment_path, segment_path, swap_segment_path,
 };
 use crate::log::write_error::WriteError;
-use crate::protocol::records::control::ControlType;
 
 const OPTIONS: CleanerOptions = CleanerOptions {
     dedupe_bytes: 1 << 20,

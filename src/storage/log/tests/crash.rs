@@ -1,3 +1,4 @@
+use ottla_protocol::records::control::ControlType;
 use ottla_testkit::memory::SECTOR_BYTES;
 use proptest::prelude::*;
 
@@ -7,7 +8,6 @@ use crate::log::checkpoint::LEADER_EPOCH_FILE;
 use crate::log::epochs::LeaderEpochs;
 use crate::log::segment::{FileKind, segment_path};
 use crate::log::txn_index::AbortedTxn;
-use crate::protocol::records::control::ControlType;
 
 /// A log of a few segments, all of it written and nothing promised.
 async fn written(env: &MemoryEnv, batches: i64) -> Vec<Batch> {

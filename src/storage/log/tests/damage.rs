@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use ottla_base::types::ProducerIdAndEpoch;
+
 use super::*;
 use crate::log::checksums::CHECKSUMS_FILE;
 use crate::log::epochs::LeaderEpochs;
@@ -12,7 +14,6 @@ use crate::log::segment::{FileKind, deleted_segment_path, segment_path};
 use crate::log::txn_index::AbortedTxn;
 use crate::log::txn_marker::TxnMarker;
 use crate::log::verify::Piece;
-use crate::types::ProducerIdAndEpoch;
 
 const TRANSACTIONS: i64 = 11;
 

@@ -2,8 +2,9 @@
 
 use std::io;
 
+use ottla_base::env::disk::Disk;
+
 use super::*;
-use crate::env::disk::Disk;
 use crate::log::flush_batch::FlushBatch;
 use crate::log::segment::{FileKind, segment_path};
 

@@ -3,16 +3,16 @@
 
 use std::io::{self, IoSlice};
 
+use ottla_base::env::disk::{File, Open};
+use ottla_base::types::ProducerIdAndEpoch;
 use ottla_testkit::memory::Call;
 
 use super::*;
-use crate::env::disk::{File, Open};
 use crate::log::append::AppendError;
 use crate::log::checkpoint::LogCheckpoint;
 use crate::log::segment::{FileKind, segment_path};
 use crate::log::txn_marker::TxnMarker;
 use crate::log::write_error::{WriteError, is_out_of_resources};
-use crate::types::ProducerIdAndEpoch;
 
 async fn try_checkpoint(log: &mut Log<MemoryEnv>) -> Result<(), WriteError> {
     let begun = log.begin_checkpoint();

@@ -4,12 +4,13 @@
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use ottla_base::types::ProducerIdAndEpoch;
+
 use super::*;
 use crate::log::checksums::{CHECKSUMS_FILE, LogChecksums};
 use crate::log::read::ReadError;
 use crate::log::segment::{FileKind, segment_path};
 use crate::log::txn_marker::TxnMarker;
-use crate::types::ProducerIdAndEpoch;
 
 const BATCH_BYTES: usize = 2000;
 const FETCH_BYTES: u32 = 16 << 10;

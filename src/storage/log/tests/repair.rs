@@ -4,8 +4,9 @@ use std::io::IoSlice;
 use std::ops::Range;
 use std::path::PathBuf;
 
+use ottla_base::env::disk::{Disk, Open};
+
 use super::*;
-use crate::env::disk::{Disk, Open};
 use crate::log::segment::{FileKind, segment_path};
 use crate::log::verify::Piece;
 

@@ -3,15 +3,15 @@
 use std::io;
 
 use bytes::{Buf, Bytes};
+use ottla_base::env::disk::File;
+use ottla_base::types::Offset;
+use ottla_protocol::records::batch::{
+    Batch, BatchError, BatchHeader, HEADER_BYTES, MAGIC, OVERHEAD_BYTES,
+};
 
-use crate::env::disk::File;
 use crate::log::index;
 use crate::log::scan::BatchScanner;
 use crate::log::verify::Corruption;
-use crate::protocol::records::batch::{
-    Batch, BatchError, BatchHeader, HEADER_BYTES, MAGIC, OVERHEAD_BYTES,
-};
-use crate::types::Offset;
 
 const CHUNK_BYTES: u32 = 1 << 20;
 /// The smallest unit in which a disk fails.

@@ -3,11 +3,12 @@
 use std::io;
 use std::ops::Range;
 
+use ottla_base::env::{Branches, Env};
+use ottla_base::types::Offset;
+use ottla_base::types::bound::Bound;
+
 use super::{Piece, SegmentVerifier};
-use crate::env::{Branches, Env};
 use crate::log::patch::Excerpt;
-use crate::types::Offset;
-use crate::types::bound::Bound;
 
 impl<E: Env> SegmentVerifier<E> {
     /// The first intact batches of `offsets`, up to a hole or to the end of the segment. `on_hole`

@@ -6,26 +6,26 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use ottla_base::env::disk::Disk;
+use ottla_base::types::{DirectoryId, ProducerId, TopicId};
+use ottla_config::config::topic::TopicConfig;
+use ottla_metadata::topic::PartitionRegistration;
 use ottla_os::TokioEnv;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+use ottla_protocol::records::control::ControlType;
 use ottla_testkit::memory::MemoryEnv;
 
 use super::*;
-use crate::config::topic::TopicConfig;
 use crate::directory::flusher::Flusher;
-use crate::env::disk::Disk;
 use crate::log::Log;
 use crate::log::checkpoint::write_checkpoints;
 use crate::log::cleaner::{CleanError, CleanerOptions};
 use crate::log::packed::Packer;
-use crate::metadata::topic::PartitionRegistration;
 use crate::partition::corruption::ScrubCursor;
 use crate::partition::follower::ReplicaFetchResult;
 use crate::partition::list_offsets::ListOffsetsParams;
-use crate::protocol::records::batch::Batch;
-use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
-use crate::protocol::records::control::ControlType;
 use crate::remote::buffers::BlockBuffers;
-use crate::types::{DirectoryId, ProducerId, TopicId};
 
 const DIRECTORY: &str = "/data";
 /// More than `segment.ms`.

@@ -2,19 +2,19 @@ use std::path::Path;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
+use ottla_base::env::Env;
+use ottla_base::types::{DirectoryId, LeaderEpoch, NodeId, Offset, ProducerId, TopicId};
+use ottla_metadata::topic::PartitionRegistration;
 use ottla_os::TokioEnv;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
 use ottla_testkit::memory::MemoryEnv;
 
 use super::*;
 use crate::directory::flusher::Flusher;
-use crate::env::Env;
 use crate::log::checkpoint::write_checkpoints;
-use crate::metadata::topic::PartitionRegistration;
 use crate::partition::follower::ReplicaFetchResult;
 use crate::partition::list_offsets::ListOffsetsParams;
 use crate::partition::waiters::WaiterId;
-use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
-use crate::types::{DirectoryId, LeaderEpoch, NodeId, Offset, ProducerId, TopicId};
 
 type Hosted = Arc<Partition>;
 

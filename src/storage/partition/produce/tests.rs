@@ -4,17 +4,17 @@
 use std::path::Path;
 use std::task::Waker;
 
+use ottla_base::env::disk::Disk;
+use ottla_base::types::{DirectoryId, NodeId, TopicId};
+use ottla_metadata::topic::PartitionRegistration;
 use ottla_os::TokioEnv;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
 use ottla_testkit::memory::MemoryEnv;
 
 use super::*;
 use crate::directory::flusher::Flusher;
-use crate::env::disk::Disk;
 use crate::log::producer_state::ProducerError;
-use crate::metadata::topic::PartitionRegistration;
 use crate::partition::mirror::{MirrorError, MirroredBatch};
-use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
-use crate::types::{DirectoryId, NodeId, TopicId};
 
 const PRODUCER: ProducerIdAndEpoch = ProducerIdAndEpoch { id: ProducerId(7), epoch: 0 };
 
@@ -60,7 +60,7 @@ async fn leader_with_marker_at(start: Offset) -> Arc<Partition> {
 async fn the_append_time_is_that_of_the_append_whatever_the_clock_has_shown_before() {
     let partition = leader_with_marker_at(Offset(0)).await;
     let config = TopicConfig {
-        message_timestamp_type: crate::config::value::TimestampType::LogAppendTime,
+        message_timestamp_type: ottla_config::config::value::TimestampType::LogAppendTime,
         ..TopicConfig::default()
     };
     let mut batch = BatchBuilder::new(BatchOptions::default());

@@ -12,14 +12,14 @@
 
 use std::time::Duration;
 
+use ottla_base::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset};
+use ottla_metadata::topic::PartitionRegistration;
 use serde::{Deserialize, Serialize};
 
 use super::{Effect, IsrProposal, IsrProposalResult, Replica, Role};
 use crate::log::epochs::LeaderEpochs;
-use crate::metadata::topic::PartitionRegistration;
 use crate::partition::isr::IsrChange;
 use crate::partition::leader::Leader;
-use crate::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset};
 
 /// How the previous process of this broker ended, by the word of its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -1,17 +1,17 @@
 //! What checkpoints, retention and reads do while a replica changes its role or stops.
 
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::{DirectoryId, TopicId};
+use ottla_config::config::topic::TopicConfig;
+use ottla_metadata::topic::PartitionRegistration;
 use ottla_os::TokioEnv;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 
 use super::*;
-use crate::config::topic::TopicConfig;
 use crate::directory::flusher::Flusher;
-use crate::env::erased::DynEnv;
 use crate::log::Log;
-use crate::metadata::topic::PartitionRegistration;
 use crate::partition::tier::Tier;
-use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 use crate::remote::manifest::Manifest;
-use crate::types::{DirectoryId, TopicId};
 
 const START: Offset = Offset(5);
 

@@ -6,12 +6,12 @@
 
 use std::io;
 
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
 use ottla_base::warn;
 
 use super::{LogCopy, LogMove, MoveError};
-use crate::env::Env;
-use crate::env::clock::Clock;
-use crate::env::erased::DynEnv;
 use crate::log::checkpoint::write_checkpoints;
 use crate::log::producer_state::ProducerStates;
 use crate::log::read::ReadError;

@@ -1,8 +1,9 @@
 //! The first starts on a directory of a killed Kafka.
 
+use ottla_base::env::disk::Disk;
+
 use super::node::Promises;
 use super::*;
-use crate::env::disk::Disk;
 
 const RECOVERY_POINTS: &str = "/a/recovery-point-offset-checkpoint";
 

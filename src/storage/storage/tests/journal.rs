@@ -3,19 +3,20 @@
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use ottla_base::env::disk::Disk;
+use ottla_base::types::LeaderEpoch;
+use ottla_config::config::broker::BrokerConfig;
+use ottla_config::config::builder::ExpectedCluster;
+use ottla_protocol::records::batch::BatchHeader;
+
 use super::node::Promises;
 use super::*;
-use crate::config::broker::BrokerConfig;
-use crate::config::builder::ExpectedCluster;
 use crate::directory::flusher::Flushable;
 use crate::directory::journal::frame::{Append, BLOCK_BYTES, FrameBuilder, UncheckedFrame};
 use crate::directory::meta_properties::MetaProperties;
 use crate::directory::startup::{self, Copies};
-use crate::env::disk::Disk;
 use crate::log::small_appends::BatchMark;
 use crate::log::writeback::Writeback;
-use crate::protocol::records::batch::BatchHeader;
-use crate::types::LeaderEpoch;
 
 const SEGMENT: &str = "/a/t-0/00000000000000000000.log";
 const MARKER: &str = "/a/unsynced-segments";

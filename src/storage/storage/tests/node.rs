@@ -2,35 +2,35 @@
 
 use std::future::poll_fn;
 
+use ottla_base::types::{LeaderEpoch, TopicId};
+use ottla_config::config::broker::BrokerConfig;
+use ottla_config::config::builder::ExpectedCluster;
+use ottla_config::config::layers::{Layers, Origin, Setting};
+use ottla_config::config::quota::ReplicationQuotas;
+use ottla_metadata::delta::MetadataDelta;
+use ottla_metadata::handle::{Publisher, metadata_channel};
+use ottla_metadata::image::ConfigResource;
 use ottla_os::TokioEnv;
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::config_record::ConfigRecord;
+use ottla_protocol::messages::partition_change_record::PartitionChangeRecord;
+use ottla_protocol::messages::partition_record::PartitionRecord;
+use ottla_protocol::messages::remove_topic_record::RemoveTopicRecord;
+use ottla_protocol::messages::topic_record::TopicRecord;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use ottla_protocol::wire::Text;
 
 use super::*;
-use crate::config::broker::BrokerConfig;
-use crate::config::builder::ExpectedCluster;
-use crate::config::layers::{Layers, Origin, Setting};
-use crate::config::quota::ReplicationQuotas;
 use crate::directory::journal::lockout;
 use crate::directory::startup::LocatedLogs;
 use crate::log::cleaner::CleanError;
 use crate::log::epochs::EpochEndOffset;
 use crate::log::patch::Fit;
-use crate::metadata::delta::MetadataDelta;
-use crate::metadata::handle::{Publisher, metadata_channel};
-use crate::metadata::image::ConfigResource;
 use crate::partition::follower::ReplicaFetchResult;
 use crate::partition::produce::{Acks, AppendOutcome, AppendTerms};
 use crate::partition::repair::RepairError;
 use crate::partition::waiters::WaiterId;
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::messages::config_record::ConfigRecord;
-use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
-use crate::protocol::messages::partition_record::PartitionRecord;
-use crate::protocol::messages::remove_topic_record::RemoveTopicRecord;
-use crate::protocol::messages::topic_record::TopicRecord;
-use crate::protocol::records::batch::Batch;
-use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
-use crate::protocol::wire::Text;
-use crate::types::{LeaderEpoch, TopicId};
 
 pub const TOPIC_ID: TopicId = TopicId([1; 16]);
 pub const NEW_ID: TopicId = TopicId([2; 16]);
@@ -211,7 +211,7 @@ impl Node {
         for _ in 0..count {
             let Some(partition) = self.hosted().map(|it| it.partition) else { return };
             // The options of a topic allow no such small segments.
-            let config = crate::config::topic::TopicConfig {
+            let config = ottla_config::config::topic::TopicConfig {
                 segment_bytes: self.segment_bytes as i32,
                 ..(*partition.config()).clone()
             };

@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
+use ottla_metadata::authorizer::Access;
+use ottla_protocol::records::record::Record;
+use ottla_schema::schema::content::{Resolved, SchemaKey};
+use ottla_schema::schema::decoder::{Decoder, Missing, Source, Visible, Wanted};
+use ottla_schema::schema::frame::Part;
+use ottla_schema::schema::model::Selection;
 use serde::{Deserialize, Serialize};
 
 use super::Field;
 use crate::coordination::schemas::Schemas;
 use crate::coordination::schemas::resolution::may_read;
-use crate::metadata::authorizer::Access;
-use crate::protocol::records::record::Record;
-use crate::schema::content::{Resolved, SchemaKey};
-use crate::schema::decoder::{Decoder, Missing, Source, Visible, Wanted};
-use crate::schema::frame::Part;
-use crate::schema::model::Selection;
 
 /// What a step has decoded.
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use ottla_client::client::aborted::AbortedTransactions;
+use ottla_protocol::messages::fetch_response::PartitionData;
+use ottla_protocol::records::batch::Batch;
 use serde::{Deserialize, Serialize};
 
 use super::{Range, records_of};
-use crate::client::aborted::AbortedTransactions;
-use crate::protocol::messages::fetch_response::PartitionData;
-use crate::protocol::records::batch::Batch;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -8,10 +8,11 @@
 //! **Invariant.** Nobody starves. The partitions that go ahead take at most half of the response,
 //! and the first of the others still gets its batch. A response exceeds its limit only by that one.
 
+use ottla_storage::partition::fetch::FetchParams;
+
 use super::limits::FetchLimits;
 use super::{ActivePartition, FetchRead, MISFITS_MAX, PartitionRead};
 use crate::broker::fetch_sessions::{FetchSession, RequestedPartition};
-use crate::partition::fetch::FetchParams;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Turn {

@@ -1,18 +1,18 @@
 //! Reads the records that dead letters copy.
 
 use bytes::Bytes;
+use ottla_base::types::Offset;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::compression::demand;
+use ottla_protocol::records::record::Header;
+use ottla_security::budget::Spender;
+use ottla_storage::partition::fetch::{FetchError, FetchParams, read_bytes};
 
 use super::letter::{Omission, RecordCopy};
 use super::{BYTES_MAX, LetterError};
-use crate::partition::fetch::{FetchError, FetchParams, read_bytes};
-use crate::protocol::records::batch::Batch;
-use crate::protocol::records::compression::demand;
-use crate::protocol::records::record::Header;
 use crate::queues::share_partitions::task::Task;
-use crate::security::budget::Spender;
 use crate::tiers::tiering::read::Wanted;
 use crate::to_code::ToCode;
-use crate::types::Offset;
 
 const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
 /// Of one record in memory, with its decoded headers.
@@ -100,8 +100,9 @@ fn unreadable(error: impl std::error::Error + Send + Sync + 'static) -> LetterEr
 
 #[cfg(test)]
 mod tests {
+    use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+
     use super::*;
-    use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 
     #[test]
     fn a_compacted_or_damaged_record_costs_only_its_own_copy() {

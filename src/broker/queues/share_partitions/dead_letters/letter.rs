@@ -1,14 +1,13 @@
 //! What a dead letter consists of.
 
 use bytes::Bytes;
-
-use crate::coordinator::share::ShareKey;
-use crate::delivery::window::{Cause, DueLetters};
-use crate::protocol::queue::header;
-use crate::protocol::records::batch::HEADER_BYTES;
-use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
-use crate::protocol::records::compression::Codec;
-use crate::protocol::records::record::{Header, Record};
+use ottla_coordinator::delivery::window::{Cause, DueLetters};
+use ottla_coordinator::share::ShareKey;
+use ottla_protocol::queue::header;
+use ottla_protocol::records::batch::HEADER_BYTES;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use ottla_protocol::records::compression::Codec;
+use ottla_protocol::records::record::{Header, Record};
 
 /// The most that a letter takes beside its copy and the names of its topics and its group.
 const CONTEXT_BYTES: usize = 480;
@@ -142,9 +141,10 @@ impl Origin {
 
 #[cfg(test)]
 mod tests {
+    use ottla_base::types::TopicId;
+    use ottla_protocol::records::batch::Batch;
+
     use super::*;
-    use crate::protocol::records::batch::Batch;
-    use crate::types::TopicId;
 
     #[test]
     fn the_letter_of_a_letter_is_no_larger() {

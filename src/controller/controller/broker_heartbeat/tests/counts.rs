@@ -1,9 +1,10 @@
 //! What heartbeats, failovers and restarts cost the controller of a large cluster.
 
+use ottla_base::types::TopicId;
+use ottla_base::types::work_count::WorkCount;
+use ottla_metadata::topic::{PartitionRegistration, Topic};
+
 use super::*;
-use crate::metadata::topic::{PartitionRegistration, Topic};
-use crate::types::TopicId;
-use crate::types::work_count::WorkCount;
 
 const TOPIC_PARTITIONS: i32 = 1000;
 

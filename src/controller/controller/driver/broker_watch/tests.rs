@@ -2,16 +2,15 @@
 
 use std::sync::Arc;
 
+use ottla_client::client::ClientOptions;
+use ottla_metadata::image::Endpoint;
 use ottla_os::TokioEnv;
 use ottla_testkit::fake_node::{self, CLUSTER, Kind};
-use ottla_testkit::memory::MemoryEnv;
 use ottla_testkit::memory::clock::ManualClock;
-use ottla_testkit::memory::settle;
+use ottla_testkit::memory::{MemoryEnv, settle};
 
 use super::*;
-use crate::client::ClientOptions;
 use crate::controller::testing::broker;
-use crate::metadata::image::Endpoint;
 
 const PROCESS: BrokerProcess = (NodeId(2), BrokerEpoch(2));
 const OUTSIDE: u16 = 1;

@@ -2,6 +2,9 @@
 
 use std::task::Poll;
 
+use ottla_base::types::{BrokerEpoch, Instant};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
 use ottla_testkit::memory::clock::ManualClock;
 use tokio::sync::oneshot;
 
@@ -11,9 +14,6 @@ use crate::controller::current_step::LONG_STEP_MIN;
 use crate::controller::heartbeat_connections::HeartbeatGuard;
 use crate::controller::request::{Committed, ControllerResult, Requester};
 use crate::controller::sessions::{Heartbeat, Presence};
-use crate::protocol::api::ApiKey;
-use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
-use crate::types::{BrokerEpoch, Instant};
 
 const SESSION: Duration = Duration::from_secs(9);
 const HEARTBEAT_INTERVAL: Duration = LONG_STEP_MIN.saturating_mul(2);

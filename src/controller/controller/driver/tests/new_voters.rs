@@ -1,9 +1,9 @@
 //! A leader that is asked for a new voter before its node has finished its start.
 
+use ottla_protocol::error::ErrorCode;
 use ottla_testkit::fake_node::{self, CLUSTER, Kind};
 
 use super::*;
-use crate::protocol::error::ErrorCode;
 use crate::quorum::raft::messages::FetchRequest;
 use crate::quorum::wire::{self, voter_changes};
 

@@ -1,9 +1,10 @@
 //! Tests of metadata snapshots: when they are written, and which records and files they replace.
 
+use ottla_base::env::disk::Disk;
+use ottla_protocol::error::ErrorCode;
+use ottla_storage::directory::name::METADATA_LOG;
+
 use super::*;
-use crate::directory::name::METADATA_LOG;
-use crate::env::disk::Disk;
-use crate::protocol::error::ErrorCode;
 
 /// Names of complete snapshots, or of segments, oldest first.
 fn files(env: &MemoryEnv, suffix: &str) -> Vec<String> {

@@ -6,8 +6,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use ottla_storage::log::epochs::LeaderEpochs;
+
 use super::*;
-use crate::log::epochs::LeaderEpochs;
 use crate::quorum::divergence::LogSummary;
 use crate::quorum::raft::messages::{FetchCheck, FetchRequest};
 use crate::quorum::raft::voter_changes::VoterChange;

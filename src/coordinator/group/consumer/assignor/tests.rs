@@ -1,8 +1,8 @@
+use ottla_base::types::TopicId;
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
 
 use super::*;
-use crate::types::TopicId;
 
 fn topic(n: usize) -> TopicId {
     TopicId((n as u128).to_be_bytes())

@@ -5,9 +5,10 @@ use std::cmp::Reverse;
 use std::collections::binary_heap::PeekMut;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 
+use ottla_base::types::{TopicId, TopicIdPartition, steps};
+
 use crate::group::assigned::pools::{Pool, Subscriber};
 use crate::group::assigned::reconcile::PartitionSet;
-use crate::types::{TopicId, TopicIdPartition, steps};
 
 /// Equal subscriptions need one pass. Only a long chain of overlapping ones needs more than this, and the next
 /// assignment goes on from there.

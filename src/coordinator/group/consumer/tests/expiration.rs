@@ -1,8 +1,9 @@
 //! When the offsets of a consumer group expire.
 
+use ottla_config::config::store::RETENTION_PAUSED;
+use ottla_metadata::image::{ConfigOverrides, ConfigResource};
+
 use super::*;
-use crate::config::store::RETENTION_PAUSED;
-use crate::metadata::image::{ConfigOverrides, ConfigResource};
 
 const RETENTION_MS: u64 = 100_000;
 const SHORT: GroupConfig = GroupConfig {

@@ -1,7 +1,8 @@
 //! Lookups and assignments that run beside the heartbeats, and what large groups cost.
 
+use ottla_base::types::steps;
+
 use super::*;
-use crate::types::steps;
 
 fn by_regex(id: &str, regex: &str) -> Consumer {
     Consumer { regex: Some(Text::new(regex)), ..Consumer::new(id, &[]) }

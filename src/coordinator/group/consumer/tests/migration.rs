@@ -1,20 +1,21 @@
 //! Groups that change their protocol while they have members.
 
+use ottla_base::types::Uuid;
+use ottla_protocol::messages::consumer_protocol_assignment::{
+    ConsumerProtocolAssignment, TopicPartition,
+};
+use ottla_protocol::messages::heartbeat_request::HeartbeatRequest;
+use ottla_protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
+use ottla_protocol::messages::join_group_response::JoinGroupResponse;
+use ottla_protocol::messages::sync_group_request::{SyncGroupRequest, SyncGroupRequestAssignment};
+use ottla_protocol::wire::Message;
+use ottla_protocol::wire::reader::Reader;
+use ottla_protocol::wire::writer::Writer;
+
 use super::*;
 use crate::group::GroupResponse;
 use crate::group::classic::State;
 use crate::group::join::Joiner;
-use crate::protocol::messages::consumer_protocol_assignment::{
-    ConsumerProtocolAssignment, TopicPartition,
-};
-use crate::protocol::messages::heartbeat_request::HeartbeatRequest;
-use crate::protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
-use crate::protocol::messages::join_group_response::JoinGroupResponse;
-use crate::protocol::messages::sync_group_request::{SyncGroupRequest, SyncGroupRequestAssignment};
-use crate::protocol::wire::Message;
-use crate::protocol::wire::reader::Reader;
-use crate::protocol::wire::writer::Writer;
-use crate::types::Uuid;
 
 /// A member that speaks the older protocol, and gives up everything before it joins.
 #[derive(Default)]
@@ -325,7 +326,7 @@ fn a_member_that_was_silent_while_its_group_became_classic_can_join_again() {
 
 #[test]
 fn an_operator_removes_a_member_of_the_newer_protocol_with_leave_group() {
-    use crate::protocol::messages::leave_group_request::MemberIdentity;
+    use ottla_protocol::messages::leave_group_request::MemberIdentity;
 
     let mut world = World::new(CONFIG);
     let mut new = Consumer::new("new", &["a"]);

@@ -2,8 +2,9 @@
 
 use std::io;
 
+use ottla_client::client::connection::Connection;
+
 use super::*;
-use crate::client::connection::Connection;
 
 async fn connect(cluster: &Cluster, client_id: &str) -> Option<Connection<MemoryEnv>> {
     let options = ClientOptions { client_id: client_id.to_owned(), ..cluster.client_options() };
@@ -48,7 +49,7 @@ fn nodes_get_into_a_shared_listener_that_clients_have_filled() {
 #[test]
 fn a_twin_of_the_active_controller_ends_and_says_why() {
     run(async {
-        use crate::protocol::messages::describe_quorum_request::{
+        use ottla_protocol::messages::describe_quorum_request::{
             DescribeQuorumRequest, PartitionData, TopicData,
         };
 

@@ -1,7 +1,8 @@
 //! Tests of compaction while a replica is away or damaged.
 
+use ottla_protocol::records::batch::Batch;
+
 use super::*;
-use crate::protocol::records::batch::Batch;
 
 impl Appender {
     /// Each record is in a segment of its own, by its timestamp.

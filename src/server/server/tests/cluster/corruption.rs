@@ -1,15 +1,15 @@
 //! Tests of clusters whose segments have corrupt batches and bad sectors.
 
+use ottla_admin::Admin;
+use ottla_admin::health::stop::Stop;
+use ottla_admin::health::trouble::Kind;
+use ottla_admin::survey::Survey;
+use ottla_base::env::disk::Disk;
+use ottla_protocol::records::batch::Batch;
+use ottla_storage::directory::journal::{MARKER, generation_of};
 use ottla_testkit::memory::Call;
 
 use super::*;
-use crate::admin::Admin;
-use crate::admin::health::stop::Stop;
-use crate::admin::health::trouble::Kind;
-use crate::admin::survey::Survey;
-use crate::directory::journal::{MARKER, generation_of};
-use crate::env::disk::Disk;
-use crate::protocol::records::batch::Batch;
 
 const OLD: &str = "/disk/data/old-0/00000000000000000000.log";
 

@@ -1,7 +1,8 @@
 //! What a request and an event cost, by counts of locks and of visited partitions.
 
+use ottla_base::types::work_count::WorkCount;
+
 use super::*;
-use crate::types::work_count::WorkCount;
 
 const IDLE_TOPICS: usize = 30;
 /// Idle partitions are packed by then.

@@ -1,7 +1,8 @@
 //! Lost disks and wrong ids: one cluster id stays one cluster, and committed metadata is kept.
 
+use ottla_base::env::disk::Disk;
+
 use super::*;
-use crate::env::disk::Disk;
 use crate::server::recover_quorum::{RecoverError, recover_quorum};
 
 pub(super) const SEGMENT: &str = "/disk/data/__cluster_metadata-0/00000000000000000000.log";

@@ -1,12 +1,13 @@
 //! Each node answers the requests for the controller alike, and as Kafka does.
 
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::delete_topics_request::DeleteTopicsRequest;
+use ottla_protocol::messages::elect_leaders_request::ElectLeadersRequest;
+use ottla_protocol::messages::incremental_alter_configs_request::IncrementalAlterConfigsRequest;
+use ottla_protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
+use ottla_protocol::messages::update_features_request::UpdateFeaturesRequest;
+
 use super::*;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::delete_topics_request::DeleteTopicsRequest;
-use crate::protocol::messages::elect_leaders_request::ElectLeadersRequest;
-use crate::protocol::messages::incremental_alter_configs_request::IncrementalAlterConfigsRequest;
-use crate::protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
-use crate::protocol::messages::update_features_request::UpdateFeaturesRequest;
 
 #[test]
 fn requests_without_items_or_without_time_are_answered_by_every_node() {

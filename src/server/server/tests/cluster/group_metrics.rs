@@ -1,8 +1,9 @@
 //! Which groups have series in `/metrics` when there is no room for all.
 
+use ottla_client::client::group::Committer;
+use ottla_protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
+
 use super::*;
-use crate::client::group::Committer;
-use crate::protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
 
 const HTTP_ADDRESS: &str = "127.0.0.1:8080";
 const PARTITIONS: u32 = 5;

@@ -1,8 +1,9 @@
 //! Work that must not grow with the partitions of a broker, or begin again with each restart.
 
+use ottla_client::client::fetch_session::request_without_session;
+use ottla_protocol::wire::Records;
+
 use super::*;
-use crate::client::fetch_session::request_without_session;
-use crate::protocol::wire::Records;
 
 mod memory;
 mod meter;

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use ottla_base::env::disk::Disk;
+use ottla_protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
+use ottla_protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
+
 use super::*;
-use crate::env::disk::Disk;
-use crate::protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
-use crate::protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
 
 async fn with_records(cluster: &Cluster, name: &str, replicas: &[i32]) -> Topic {
     let topic = cluster.create_on(name, replicas).await;

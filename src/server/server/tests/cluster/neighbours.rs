@@ -1,10 +1,11 @@
 //! What a leader sends to a follower whose live partition shares a session with bulk ones.
 
-use super::*;
-use crate::protocol::messages::fetch_request::{
+use ottla_protocol::messages::fetch_request::{
     FetchPartition, FetchRequest, FetchTopic, ReplicaState,
 };
-use crate::protocol::wire::Records;
+use ottla_protocol::wire::Records;
+
+use super::*;
 
 const LEADER: NodeId = NodeId(1);
 const BULK_VALUE_BYTES: usize = 100_000;

@@ -1,7 +1,8 @@
 //! Nodes that start with an old copy of a disk, a new one, or one that has failed.
 
+use ottla_base::env::disk::Disk;
+
 use super::*;
-use crate::env::disk::Disk;
 
 const LONG_WAIT: (&str, &str) = ("controller.quorum.restart.wait.ms", "45000");
 

@@ -1,15 +1,16 @@
 //! A cluster with the feature levels, or with the peers, of an older Kafka.
 
+use ottla_base::types::TopicId;
+use ottla_controller::controller::features::FEATURES;
+use ottla_metadata::record::METADATA_VERSION;
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::messages::MetadataRecord;
+use ottla_protocol::messages::feature_level_record::FeatureLevelRecord;
+use ottla_protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
+use ottla_protocol::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
+use ottla_protocol::messages::vote_request::{self, VoteRequest};
+
 use super::*;
-use crate::controller::features::FEATURES;
-use crate::metadata::record::METADATA_VERSION;
-use crate::protocol::api::ApiKey;
-use crate::protocol::messages::MetadataRecord;
-use crate::protocol::messages::feature_level_record::FeatureLevelRecord;
-use crate::protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
-use crate::protocol::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
-use crate::protocol::messages::vote_request::{self, VoteRequest};
-use crate::types::TopicId;
 
 const KAFKA_3_5: i16 = 11;
 const KAFKA_3_7: i16 = 19;
@@ -82,7 +83,7 @@ fn a_voter_of_kafka_3_5_is_told_who_leads() {
         assert!(leader > 0, "{fetched:?}");
 
         let topic = vote_request::TopicData {
-            topic_name: crate::quorum::wire::TOPIC.into(),
+            topic_name: ottla_controller::quorum::wire::TOPIC.into(),
             partitions: vec![vote_request::PartitionData::default()],
         };
         let vote = VoteRequest { topics: vec![topic], ..Default::default() };

@@ -1,8 +1,9 @@
 //! The replicas of topics that clients cause to be created.
 
+use ottla_protocol::messages::find_coordinator_request::FindCoordinatorRequest;
+use ottla_protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
+
 use super::*;
-use crate::protocol::messages::find_coordinator_request::FindCoordinatorRequest;
-use crate::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
 
 /// Asks for a group, a transaction and a topic. Returns the number of replicas of each topic that exists.
 async fn demand(cluster: &Cluster) -> Vec<usize> {

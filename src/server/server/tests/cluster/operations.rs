@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use super::*;
-use crate::client::fetch::{EARLIEST, LATEST};
-use crate::protocol::api::ApiKey;
-use crate::protocol::messages::alter_partition_reassignments_request::{
+use ottla_client::client::fetch::{EARLIEST, LATEST};
+use ottla_protocol::api::ApiKey;
+use ottla_protocol::messages::alter_partition_reassignments_request::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
-use crate::protocol::messages::create_topics_request::CreatableReplicaAssignment;
-use crate::protocol::messages::delete_topics_request::DeleteTopicsRequest;
-use crate::protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
-use crate::protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
+use ottla_protocol::messages::create_topics_request::CreatableReplicaAssignment;
+use ottla_protocol::messages::delete_topics_request::DeleteTopicsRequest;
+use ottla_protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
+use ottla_protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
+
+use super::*;
 
 impl Cluster {
     pub(super) async fn create_on(&self, name: &str, broker_ids: &[i32]) -> Topic {

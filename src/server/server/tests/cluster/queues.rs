@@ -1,13 +1,14 @@
 //! Share groups on a topic whose partitions have several leaders.
 
-use super::transactions::Transactional;
-use super::*;
-use crate::client::queue::letters::DeadLetters;
-use crate::client::share::{Acknowledge, ShareConsumer, ShareRecord};
-use crate::metadata::image::ConfigResource;
-use crate::protocol::messages::incremental_alter_configs_request::{
+use ottla_client::client::queue::letters::DeadLetters;
+use ottla_client::client::share::{Acknowledge, ShareConsumer, ShareRecord};
+use ottla_metadata::image::ConfigResource;
+use ottla_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
+
+use super::transactions::Transactional;
+use super::*;
 
 const GROUP: &str = "workers";
 const LOCK: Duration = Duration::from_secs(3);
@@ -126,7 +127,7 @@ fn a_last_attempt_is_alone_in_its_response() {
 
 #[test]
 fn an_error_comes_at_once_and_its_repetition_after_the_wait() {
-    use crate::protocol::messages::share_fetch_request as share;
+    use ottla_protocol::messages::share_fetch_request as share;
     run(async {
         let queue = Queue::start(1).await;
         let mut client = queue.cluster.client();
@@ -223,7 +224,7 @@ fn noise(queue: &Queue, len: usize) -> Vec<u8> {
 
 #[test]
 fn a_quota_is_used_up_and_costs_no_attempt_although_its_debt_outlasts_a_lock() {
-    use crate::protocol::messages::alter_client_quotas_request as quotas;
+    use ottla_protocol::messages::alter_client_quotas_request as quotas;
     run(async {
         let queue = Queue::start(1).await;
         let entity =

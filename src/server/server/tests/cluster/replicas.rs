@@ -3,23 +3,23 @@
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use ottla_base::env::disk::{Disk, SleepingCalls};
+use ottla_base::types::{IncarnationId, LeaderEpoch};
+use ottla_client::client::fetch::{Fetched, fetched_partitions};
+use ottla_client::client::fetch_session::request_without_session;
+use ottla_controller::controller::features;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
+use ottla_protocol::messages::broker_registration_request::{BrokerRegistrationRequest, Listener};
+use ottla_protocol::messages::describe_cluster_request::DescribeClusterRequest;
+use ottla_protocol::messages::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
+use ottla_protocol::wire::Request;
+use ottla_storage::directory::meta_properties::MetaProperties;
 use ottla_testkit::memory::Call;
 
 use super::*;
-use crate::client::fetch::{Fetched, fetched_partitions};
-use crate::client::fetch_session::request_without_session;
-use crate::controller::features;
-use crate::directory::meta_properties::MetaProperties;
-use crate::env::disk::{Disk, SleepingCalls};
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
-use crate::protocol::messages::broker_registration_request::{BrokerRegistrationRequest, Listener};
-use crate::protocol::messages::describe_cluster_request::DescribeClusterRequest;
-use crate::protocol::messages::incremental_alter_configs_request::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
-};
-use crate::protocol::wire::Request;
-use crate::types::{IncarnationId, LeaderEpoch};
 
 impl Cluster {
     /// Sends the request to the controllers until the active one has answered it.

@@ -2,14 +2,15 @@
 
 use std::path::PathBuf;
 
-use super::*;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
-use crate::protocol::messages::list_offsets_request::{
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
+use ottla_protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
-use crate::protocol::messages::metadata_request::MetadataRequest;
-use crate::protocol::messages::unregister_broker_request::UnregisterBrokerRequest;
+use ottla_protocol::messages::metadata_request::MetadataRequest;
+use ottla_protocol::messages::unregister_broker_request::UnregisterBrokerRequest;
+
+use super::*;
 
 const SEGMENT: &str = "/disk/data/kept-0/00000000000000000000.log";
 

@@ -2,18 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::*;
-use crate::env::Task;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::end_txn_request::EndTxnRequest;
-use crate::protocol::messages::find_coordinator_request::FindCoordinatorRequest;
-use crate::protocol::messages::incremental_alter_configs_request::{
+use ottla_base::env::Task;
+use ottla_base::types::ProducerId;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::end_txn_request::EndTxnRequest;
+use ottla_protocol::messages::find_coordinator_request::FindCoordinatorRequest;
+use ottla_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
-use crate::protocol::messages::init_producer_id_request::InitProducerIdRequest;
-use crate::protocol::records::batch::Batch;
-use crate::protocol::records::build;
-use crate::types::ProducerId;
+use ottla_protocol::messages::init_producer_id_request::InitProducerIdRequest;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::build;
+
+use super::*;
 
 pub(super) struct Transactional {
     id: Text,

@@ -4,11 +4,10 @@ use std::cell::RefCell;
 use std::pin::pin;
 use std::time::Duration;
 
+use ottla_base::env::clock::{Clock, Elapsed};
+use ottla_base::types::Instant;
 use ottla_testkit::memory::clock::MemoryClock;
 use ottla_testkit::memory::scheduler::Process;
-
-use crate::env::clock::{Clock, Elapsed};
-use crate::types::Instant;
 
 /// Nodes never fall idle, so a test that hangs would otherwise run for ever.
 const TEST_TIME_MAX: Duration = Duration::from_secs(300);

@@ -1,14 +1,15 @@
 //! Controllers that get a vote and lose it, while the cluster is in use.
 
+use ottla_base::types::DirectoryId;
+use ottla_config::config::quorum::InitialController;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::add_raft_voter_request::{self, AddRaftVoterRequest};
+use ottla_protocol::messages::describe_quorum_request::{self, DescribeQuorumRequest};
+use ottla_protocol::messages::describe_quorum_response::PartitionData;
+use ottla_protocol::messages::remove_raft_voter_request::RemoveRaftVoterRequest;
+use ottla_protocol::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
+
 use super::*;
-use crate::config::quorum::InitialController;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::add_raft_voter_request::{self, AddRaftVoterRequest};
-use crate::protocol::messages::describe_quorum_request::{self, DescribeQuorumRequest};
-use crate::protocol::messages::describe_quorum_response::PartitionData;
-use crate::protocol::messages::remove_raft_voter_request::RemoveRaftVoterRequest;
-use crate::protocol::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
-use crate::types::DirectoryId;
 
 impl Cluster {
     async fn quorum(&self) -> PartitionData {

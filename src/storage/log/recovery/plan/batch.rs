@@ -1,9 +1,10 @@
 //! Whether a batch can follow the one before it. No checksum covers its offset or its epoch.
 
+use ottla_base::types::{LeaderEpoch, Offset};
+use ottla_protocol::records::batch::BatchHeader;
+
 use crate::log::epochs::LeaderEpochs;
 use crate::log::recovery::facts::{Flaw, Known, LastStop, Writer};
-use crate::protocol::records::batch::BatchHeader;
-use crate::types::{LeaderEpoch, Offset};
 
 /// Checks that the batch lies behind `end`, and within reach of the indexes of the segment at `base`.
 pub fn out_of_place(batch: &BatchHeader, base: Offset, end: Offset) -> Option<Flaw> {

@@ -1,11 +1,12 @@
 //! Decides on the sparse indexes of the closed segments that no scan has read, and on
 //! when missing indexes are written.
 
+use ottla_base::types::Offset;
+
 use super::end::cut_failed_write;
 use super::sync;
 use crate::log::recovery::facts::{Known, LastStop, LoadedSegment, LogFiles, SegmentFiles};
 use crate::log::recovery::step::{FileName, Role, Step};
-use crate::types::Offset;
 
 /// What must be read of a closed segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,6 +2,8 @@
 
 use std::cmp::Ordering;
 
+use ottla_base::types::Offset;
+
 use super::sync;
 use crate::log::recovery::cut::{Cut, Evidence, Reason};
 use crate::log::recovery::facts::{
@@ -9,7 +11,6 @@ use crate::log::recovery::facts::{
 };
 use crate::log::recovery::step::{FileName, Role, Step};
 use crate::log::segment::FileKind;
-use crate::types::Offset;
 
 /// More than a power loss can take, and less than the gap that a follower cannot put into one segment.
 const UNSYNCED_RECORDS_MAX: i64 = 1 << 30;

@@ -7,11 +7,12 @@
 
 use std::ops::Range;
 
+use ottla_base::types::Offset;
+use ottla_protocol::records::batch::BatchHeader;
+
 use crate::log::checksums::{self, LogChecksums};
 use crate::log::epochs::LeaderEpochs;
 use crate::log::recovery::facts::{Known, LastStop};
-use crate::protocol::records::batch::BatchHeader;
-use crate::types::Offset;
 
 /// So many of the newest entries are compared if a log has never had a checksum. That is true of
 /// all logs after an upgrade, and followers truncate by the newest entries.

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use ottla_base::types::Offset;
+
 use crate::log::checkpoint::LEADER_EPOCH_FILE;
 use crate::log::checksums::CHECKSUMS_FILE;
 use crate::log::deleted_files::DELETED_LOG_FILE;
@@ -9,7 +11,6 @@ use crate::log::recovery::cut::{Cut, Evidence, Reason};
 use crate::log::recovery::facts::{Damage, Known, LogFiles, LogKind, SegmentFiles, Writer};
 use crate::log::recovery::step::{FileName, Stage, Step};
 use crate::log::segment::FileKind;
-use crate::types::Offset;
 
 /// Nobody updates this copy of a snapshot. After a rollback, an outdated one would be believed.
 const RETIRED_PRODUCER_COPY: &str = "partition.producers";

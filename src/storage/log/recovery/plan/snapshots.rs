@@ -1,10 +1,11 @@
 //! Decides which producer snapshots are believed, and which are written again.
 
+use ottla_base::types::Offset;
+
 use super::sync;
 use crate::log::recovery::facts::{Known, LastStop};
 use crate::log::recovery::step::{FileName, Step};
 use crate::log::segment::FileKind;
-use crate::types::Offset;
 
 /// How the end of the log was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,5 +1,7 @@
 //! Decides where a log starts, and when it begins anew without records.
 
+use ottla_base::types::Offset;
+
 use crate::log::epochs::LeaderEpochs;
 use crate::log::recovery::cut::{Cut, Evidence, Reason};
 use crate::log::recovery::facts::{
@@ -7,7 +9,6 @@ use crate::log::recovery::facts::{
 };
 use crate::log::recovery::step::{FileName, Step};
 use crate::log::segment::FileKind;
-use crate::types::Offset;
 
 /// A trimmed log may start within a batch, so its new segment begins this many offsets earlier.
 const BATCH_OFFSETS_MAX: i64 = 1 << 20;

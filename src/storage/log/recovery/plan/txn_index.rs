@@ -8,6 +8,7 @@
 //! | All others | the batches |
 
 use bytes::Bytes;
+use ottla_base::types::Offset;
 
 use crate::log::checksums::SMALL_SEGMENT_BYTES_MAX;
 use crate::log::index_check::{hides_the_same, is_corrupt};
@@ -17,7 +18,6 @@ use crate::log::recovery::step::{FileName, Role, Step};
 use crate::log::segment::FileKind;
 use crate::log::txn_blocks::BLOCK_BYTES;
 use crate::log::txn_index::{self, AbortedTxn, ENTRY_BYTES, TxnChecksum};
-use crate::types::Offset;
 
 /// What is known of a segment before its transaction index is read.
 #[derive(Clone, Copy, Debug)]

@@ -4,6 +4,8 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use ottla_base::types::{Offset, TopicId};
+use ottla_protocol::records::batch::{BatchError, BatchHeader};
 use ottla_testkit::memory::Call;
 
 use super::script::{DIR, Script, path};
@@ -15,8 +17,6 @@ use crate::log::recovery::facts::{Flaw, Known, LastStop, LoadedSegment};
 use crate::log::recovery::opening::Mode;
 use crate::log::recovery::plan::end::{self, Behind, Scan, Verdict};
 use crate::log::recovery::step::{FileName, Step};
-use crate::protocol::records::batch::{BatchError, BatchHeader};
-use crate::types::{Offset, TopicId};
 
 const TORN: BatchError = BatchError::Truncated { have: 10, size: 61 };
 

@@ -18,9 +18,13 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use ottla_base::env::disk::Disk;
+use ottla_base::types::{LeaderEpoch, Offset, ProducerId, TopicId};
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+use ottla_protocol::records::control::ControlType;
 use ottla_testkit::memory::MemoryDisk;
 
-use crate::env::disk::Disk;
 use crate::log::checkpoint::LEADER_EPOCH_FILE;
 use crate::log::checksums::{self, CHECKSUMS_FILE, LogChecksums};
 use crate::log::derive::SegmentDeriver;
@@ -32,10 +36,6 @@ use crate::log::recovery::KnownState;
 use crate::log::segment::{FileKind, parse_name};
 use crate::log::txn_index::{self, TxnChecksum};
 use crate::log::{LogConfig, producer_snapshot};
-use crate::protocol::records::batch::Batch;
-use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
-use crate::protocol::records::control::ControlType;
-use crate::types::{LeaderEpoch, Offset, ProducerId, TopicId};
 
 pub const DIR: &str = "/data/t-0";
 

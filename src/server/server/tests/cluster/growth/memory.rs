@@ -4,9 +4,10 @@
 
 use std::collections::BTreeMap;
 
+use ottla_protocol::messages::create_topics_request::CreatableReplicaAssignment;
+
 use super::played::{FIRST_PLAYED, PlayedBroker};
 use super::*;
-use crate::protocol::messages::create_topics_request::CreatableReplicaAssignment;
 
 const PLAYED_BROKERS: i32 = 2;
 /// Each has one replica, so a rolling restart changes all of them.

@@ -3,10 +3,9 @@
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
+use ottla_base::types::steps;
+use ottla_base::types::work_count::WorkCount;
 use ottla_testkit::memory::MemoryDisk;
-
-use crate::types::steps;
-use crate::types::work_count::WorkCount;
 
 /// The names of the counts in a `Cost`. The disk and the network in memory copy what they are
 /// given, so the allocated bytes include those that are written and sent. A step is a visited

@@ -1,9 +1,10 @@
 //! Brokers that only the controller knows: a test sends their requests, and nothing runs for them.
 
+use ottla_controller::controller::testing::TestController;
+use ottla_protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
+use ottla_protocol::messages::broker_registration_request::BrokerRegistrationRequest;
+
 use super::*;
-use crate::controller::testing::TestController;
-use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
-use crate::protocol::messages::broker_registration_request::BrokerRegistrationRequest;
 
 /// The ids below it are those of the real nodes.
 pub const FIRST_PLAYED: i32 = 10;

@@ -5,37 +5,38 @@
 
 use std::collections::BTreeMap;
 
+use ottla_base::types::Instant;
+use ottla_client::client::connection::Connection;
+use ottla_client::client::fetch_session::{FetchSession, request_without_session};
+use ottla_client::client::group::Committer;
+use ottla_client::client::share::{Acknowledge, ShareConsumer};
+use ottla_protocol::messages::alter_partition_reassignments_request::{
+    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
+};
+use ottla_protocol::messages::create_acls_request::{AclCreation, CreateAclsRequest};
+use ottla_protocol::messages::create_topics_request::{
+    CreatableReplicaAssignment, CreatableTopicConfig,
+};
+use ottla_protocol::messages::describe_acls_request::DescribeAclsRequest;
+use ottla_protocol::messages::describe_cluster_request::DescribeClusterRequest;
+use ottla_protocol::messages::describe_log_dirs_request::{
+    DescribableLogDirTopic, DescribeLogDirsRequest,
+};
+use ottla_protocol::messages::describe_producers_request::{
+    DescribeProducersRequest, TopicRequest,
+};
+use ottla_protocol::messages::describe_topic_partitions_request::DescribeTopicPartitionsRequest;
+use ottla_protocol::messages::elect_leaders_request::ElectLeadersRequest;
+use ottla_protocol::messages::list_groups_request::ListGroupsRequest;
+use ottla_protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
+use ottla_protocol::messages::list_transactions_request::ListTransactionsRequest;
+use ottla_protocol::messages::metadata_request::MetadataRequest;
+use ottla_security::acl::{Operation, PatternType, Permission, ResourceType};
+
 use super::super::transactions::Transactional;
 use super::meter::{Cost, Meter};
 use super::played::{FIRST_PLAYED, PlayedBroker};
 use super::*;
-use crate::client::connection::Connection;
-use crate::client::fetch_session::{FetchSession, request_without_session};
-use crate::client::group::Committer;
-use crate::client::share::{Acknowledge, ShareConsumer};
-use crate::protocol::messages::alter_partition_reassignments_request::{
-    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
-};
-use crate::protocol::messages::create_acls_request::{AclCreation, CreateAclsRequest};
-use crate::protocol::messages::create_topics_request::{
-    CreatableReplicaAssignment, CreatableTopicConfig,
-};
-use crate::protocol::messages::describe_acls_request::DescribeAclsRequest;
-use crate::protocol::messages::describe_cluster_request::DescribeClusterRequest;
-use crate::protocol::messages::describe_log_dirs_request::{
-    DescribableLogDirTopic, DescribeLogDirsRequest,
-};
-use crate::protocol::messages::describe_producers_request::{
-    DescribeProducersRequest, TopicRequest,
-};
-use crate::protocol::messages::describe_topic_partitions_request::DescribeTopicPartitionsRequest;
-use crate::protocol::messages::elect_leaders_request::ElectLeadersRequest;
-use crate::protocol::messages::list_groups_request::ListGroupsRequest;
-use crate::protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
-use crate::protocol::messages::list_transactions_request::ListTransactionsRequest;
-use crate::protocol::messages::metadata_request::MetadataRequest;
-use crate::security::acl::{Operation, PatternType, Permission, ResourceType};
-use crate::types::Instant;
 
 const LEADER: Option<NodeId> = Some(NodeId(1));
 /// The time at which the clock of a test begins.
