@@ -25,7 +25,7 @@
 #[doc(inline)]
 pub use {
     ottla_base::types,
-    ottla_client::client,
+    ottla_client as client,
     ottla_server::{Cluster, ClusterBuilder, Error, Node, NodeBuilder},
 };
 
@@ -34,7 +34,7 @@ pub mod config {
     /// Reads `HOST:PORT`, as [`Node::bootstrap_servers`](crate::Node::bootstrap_servers) has it.
     pub mod listener {
         #[doc(inline)]
-        pub use ottla_config::config::listener::parse_address;
+        pub use ottla_config::values::listener::parse_address;
     }
 }
 

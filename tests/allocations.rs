@@ -17,8 +17,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ottla_config::config::builder::{ConfigBuilder, StartupConfig};
-use ottla_config::config::layers::Origin;
+use ottla_config::layers::Origin;
+use ottla_config::sources::builder::{ConfigBuilder, StartupConfig};
 use ottla_os::TokioEnv;
 use ottla_protocol::frame::{decode_response, encode_request};
 use ottla_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
@@ -32,7 +32,7 @@ use ottla_protocol::records::record::Header;
 use ottla_protocol::records::validate::{Rules, validate};
 use ottla_protocol::wire::writer::Writer;
 use ottla_protocol::wire::{Records, Request, Text};
-use ottla_server::server::node;
+use ottla_server::node;
 
 struct Counting;
 

@@ -8,8 +8,14 @@ use ottla_protocol::wire::reader::Reader;
 use ottla_protocol::wire::writer::Writer;
 use ottla_protocol::wire::{DecodeError, Kind, Message, Visitor};
 
+use self::wire_bytes::Draw;
 use crate::schema;
-use crate::wire_bytes::{self, Draw};
+
+mod differential;
+mod golden;
+pub mod hostile;
+mod records;
+pub mod wire_bytes;
 
 /// Does something with every message at every version, together with its tables.
 struct EachVersion<F> {

@@ -4,9 +4,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::codec_hostile::damage;
+use crate::codec::hostile::damage;
+use crate::codec::wire_bytes::Draw;
 use crate::fuzz::TARGETS;
-use crate::wire_bytes::Draw;
 
 const DAMAGED_COPIES: usize = 20;
 

@@ -3,24 +3,12 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod allocation;
-mod cluster_guide;
+mod binary;
 mod codec;
-mod codec_differential;
-mod codec_golden;
-mod codec_hostile;
-mod codec_records;
-mod command_line;
-mod dev_cluster;
-mod fault_model;
-mod features;
+mod files;
 mod fuzz_corpus;
-mod log;
-mod metadata;
-mod mutants;
-mod options;
-mod single_broker;
-mod tidy;
-mod wire_bytes;
+mod node;
+mod repository;
 
 #[path = "../fuzz/src/lib.rs"]
 mod fuzz;

@@ -41,5 +41,5 @@ jobs:
         if: always()
         with:
           name: findings-${{ runner.arch }}
-          path: sim/findings.txt
+          path: sim/data/findings.txt
       - run: ci/deny advisories

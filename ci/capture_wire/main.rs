@@ -1,7 +1,7 @@
 //! Asks a real Kafka about everything harmless, in every version that it advertises, and keeps the
 //! bytes: `cargo run --features capture-wire --example capture_wire HOST:PORT tests/golden/wire`.
 //! The node must be fresh, of one's own, and is littered with topics and groups.
-//! `tests/codec_golden.rs` reads the result: a file per API, a line per exchange,
+//! `tests/codec/golden.rs` reads the result: a file per API, a line per exchange,
 //! `version request response`, in hex and without lengths.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "it talks to a real Kafka")]

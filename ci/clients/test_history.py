@@ -15,7 +15,7 @@ from applications import BROKER_OPTIONS
 
 SECONDS = 15
 
-# What a real Kafka is known not to promise: sim/src/commands/record.rs says why.
+# What a real Kafka is known not to promise: sim/cli/commands/record.rs says why.
 KAFKA_EXCUSES = [f"--excuse={hole}" for hole in ("stale-metadata", "start-forgotten", "watermark-behind")]
 
 

@@ -1,7 +1,7 @@
 //! Configuration text: properties and TOML, from any hands.
 
-use ottla_config::config::builder::ConfigBuilder;
-use ottla_config::config::variable::Variable;
+use ottla_config::sources::builder::ConfigBuilder;
+use ottla_config::sources::variable::Variable;
 
 /// The first byte chooses the format; the rest is the text. Whatever it says, the answer is a
 /// configuration or a list of errors, and every error and warning can be shown.
@@ -21,7 +21,7 @@ pub fn config(data: &[u8]) {
     match settings.build("here", false) {
         Ok(start) => {
             assert!(!start.listeners.clients.is_empty(), "a broker that nobody can reach");
-            let described = ottla_config::config::describe::describe_broker(&start.layers);
+            let described = ottla_config::describe::describe_broker(&start.layers);
             assert!(described.is_sorted_by(|a, b| a.name < b.name));
         }
         Err(errors) => {

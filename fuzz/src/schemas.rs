@@ -4,11 +4,11 @@ use ottla_base::types::Offset;
 use ottla_coordinator::runtime::{Record as StoredRecord, StateMachine};
 use ottla_coordinator::schemas::Registry;
 use ottla_protocol::records::record::Record;
-use ottla_schema::schema::decoder::Decoder;
-use ottla_schema::schema::frame::{Frame, Part};
-use ottla_schema::schema::model::{Form, Policy, Roles, Selection, Strictness};
-use ottla_schema::schema::rest::{Call, Method};
-use ottla_schema::schema::{Format, Schema};
+use ottla_schema::decoder::Decoder;
+use ottla_schema::frame::{Frame, Part};
+use ottla_schema::model::{Form, Policy, Roles, Selection, Strictness};
+use ottla_schema::rest::{Call, Method};
+use ottla_schema::{Format, Schema};
 
 const ROLES: Roles<'_> = Roles { reader: "one", writer: "the other" };
 const INTERNAL_TOPICS: [&str; 3] =

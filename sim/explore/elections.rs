@@ -4,7 +4,7 @@
 //! before a change, they have them after it (KIP-966). Sets of brokers have a bit for each.
 
 use ottla_base::types::{NodeId, TopicId};
-use ottla_controller::controller::partition_change::{Election, PartitionChangeBuilder, Target};
+use ottla_controller::partition_change::{Election, PartitionChangeBuilder, Target};
 use ottla_metadata::topic::{LeaderRecoveryState, PartitionRegistration};
 
 use super::search::{Fingerprint, World};

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
 use ottla_base::types::{NodeId, TopicId, Uuid};
-use ottla_client::client::group::assignor::{
+use ottla_client::group::assignor::{
     RANGE, decode_assignment, encode_assignment, encode_subscription,
 };
 use ottla_coordinator::group::assigned::membership::HeartbeatClient;

@@ -8,7 +8,7 @@
 use std::rc::Rc;
 
 use ottla_base::types::NodeId;
-use ottla_config::config::topic::TopicConfig;
+use ottla_config::tables::topic::TopicConfig;
 use ottla_metadata::topic::PartitionRegistration;
 use ottla_storage::partition::replica::LeadershipError;
 

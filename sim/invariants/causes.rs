@@ -4,7 +4,7 @@
 //! of real processes has none of these entries. All times are nanoseconds of the history.
 //!
 //! An excuse lets a run pass although a promise was broken. Each one belongs to a row of the fault
-//! model in `docs/durability.md`, whose first words the list below quotes. `tests/fault_model.rs`
+//! model in `docs/durability.md`, whose first words the list below quotes. `tests/repository/fault_model.rs`
 //! fails if there is no such row.
 //!
 //! In a simulated cluster the history names the `node` of each response. It also has the commits of

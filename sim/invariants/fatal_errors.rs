@@ -1,7 +1,7 @@
 //! The errors that a member of a group survives (`MembersSurvive`). Java's consumer hands any other to its
 //! application, which ends then. So a simulated member must not just try again.
 
-use ottla_client::client::CallError;
+use ottla_client::CallError;
 use ottla_protocol::api::ApiKey;
 use ottla_protocol::error::ErrorCode::{
     self, CoordinatorLoadInProgress, CoordinatorNotAvailable, FencedMemberEpoch, IllegalGeneration,

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use ottla_base::types::bound::{Bound, Branch, Work};
+use ottla_base::limits::bound::{Bound, Branch, Work};
 use ottla_base::types::cold::ColdCollect;
 use ottla_sim_world::prng::Prng;
 use ottla_sim_world::triggers::LONG_WORK;

@@ -1,7 +1,7 @@
 //! The features that only some plans have. `--with` asks for them, and a batch counts which met which.
 
 use clap::ValueEnum;
-use ottla_config::config::store::TIERED;
+use ottla_config::values::store::TIERED;
 use ottla_sim_world::prng::Prng;
 use serde::{Deserialize, Serialize};
 

@@ -62,7 +62,7 @@
 //! clients can still be served (`plan/draw/limits.rs`).
 //!
 //! Simulated records are few and small, so plans also shrink the bounds on one step of long work
-//! (`src/base/types/bound.rs`), slow down other threads, and strike between two steps. A batch
+//! (`src/base/limits/bound.rs`), slow down other threads, and strike between two steps. A batch
 //! names each bound that it did not reach, and each kind of work that it did not interrupt. That
 //! fails a batch with 1,000 large plans, unless `--nodes`, `--with` or a `--time` below 20 rules
 //! out the plans that aim at them.
@@ -99,8 +99,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ottla_base::types::bound::Bound;
-use ottla_controller::controller::topics::check_name;
+use ottla_base::limits::bound::Bound;
+use ottla_controller::topics::check_name;
 use ottla_sim_world::disk::DiskLatency;
 use ottla_sim_world::disk::device::Device;
 use ottla_sim_world::fields::Watch;

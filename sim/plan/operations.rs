@@ -1,7 +1,7 @@
 //! The commands that an operator runs during the faults. Those that move replicas are in `commands`.
 
 use clap::ValueEnum;
-use ottla_config::config::schemas;
+use ottla_config::values::schemas;
 use ottla_sim_world::prng::Prng;
 use serde::{Deserialize, Serialize};
 

@@ -32,7 +32,7 @@ impl Plan {
         });
         let replicas = self.brokers().count().min(3);
         self.options.insert(
-            ottla_config::config::schemas::REPLICATION_FACTOR.to_string(),
+            ottla_config::values::schemas::REPLICATION_FACTOR.to_string(),
             replicas.to_string(),
         );
     }

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use ottla_config::config::store::TIERED;
+use ottla_config::values::store::TIERED;
 use ottla_sim_world::prng::{Prng, Subsystem};
 use ottla_sim_world::store::{StoreFault, StoreFaultKind};
 use serde::{Deserialize, Serialize};

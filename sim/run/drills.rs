@@ -25,7 +25,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::types::TopicId;
-use ottla_client::client::{Client, ClientOptions};
+use ottla_client::{Client, ClientOptions};
 use ottla_metadata::topic::PartitionRegistration;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::alter_replica_log_dirs_request::{

@@ -25,11 +25,11 @@ use std::time::Duration;
 
 use madsim::runtime::Runtime;
 use ottla_base::env::erased::DynEnv;
-use ottla_config::config::builder::{ConfigBuilder, ExpectedCluster};
-use ottla_config::config::layers::Origin;
+use ottla_config::layers::Origin;
+use ottla_config::sources::builder::{ConfigBuilder, ExpectedCluster};
 use ottla_protocol::records::batch::BatchHeader;
-use ottla_server::server::monitor::Supervisor;
-use ottla_server::server::node;
+use ottla_server::monitor::Supervisor;
+use ottla_server::node;
 use ottla_sim_plan::{CONTROLLER_PORT, DATA_DIR};
 use ottla_sim_workload::BROKER_PORT;
 use ottla_sim_world::disk::damage::{FileDamage, FileKind};

@@ -32,7 +32,7 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::types::cold::{ColdCollect, ColdSort};
-use ottla_client::client::{CallError, Client, ClientOptions};
+use ottla_client::{CallError, Client, ClientOptions};
 use ottla_metadata::topic::PartitionRegistration;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::alter_partition_reassignments_request::{

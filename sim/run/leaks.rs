@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use ottla_server::server::gauges::Gauges;
+use ottla_server::monitor::gauges::Gauges;
 use ottla_sim_check::gauges::{Busy, Reading, Surroundings};
 use ottla_sim_invariants::{Invariant, Violation};
 use ottla_sim_plan::operations::{Operation, PlannedOperation};

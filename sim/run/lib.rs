@@ -25,7 +25,7 @@
 //! - During the run `check/state.rs` has checked every probe, and `invariants/fetch_sessions.rs`
 //!   every response in a fetch session (`FetchWaitsOnlyForNews` `FetchSessionComplete`). The
 //!   answers to producers and consumers were checked each simulated second, and less often late in
-//!   a long run (`run/run/history_watch.rs`), so a wrong one ends the run early. Now
+//!   a long run (`run/runner/history_watch.rs`), so a wrong one ends the run early. Now
 //!   `check/history.rs` checks the whole history, with losses, transactions and administration.
 //! - Unless the plan has `ends_early`, the cluster is left alone until its background work is done.
 //!   Two drills may follow.
@@ -86,5 +86,5 @@ mod nemesis;
 mod operator;
 mod proxy;
 mod restore;
-pub mod run;
+pub mod runner;
 mod traffic;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ottla_admin::mirror::run::Mirror;
 use ottla_base::env::erased::DynEnv;
-use ottla_client::client::{Client, ClientOptions};
+use ottla_client::{Client, ClientOptions};
 use ottla_protocol::api::ApiKey;
 use ottla_sim_check::mirror::MirrorChecker;
 use ottla_sim_invariants::{Invariant, Violation};

@@ -10,8 +10,8 @@ use ottla_base::env::Env;
 use ottla_base::env::disk::Disk;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::types::cold::{ColdCollect, ColdFromIter};
-use ottla_server::server::format::FirstVoters;
-use ottla_server::server::restore::layout::RestoreOptions;
+use ottla_server::node::format::FirstVoters;
+use ottla_server::restore::layout::RestoreOptions;
 use ottla_sim_check::budget::Budget;
 use ottla_sim_check::history;
 use ottla_sim_check::state::StateChecker;
@@ -323,7 +323,7 @@ impl SecondCluster {
         };
 
         let start = broker::settings(&self.plan, node)?;
-        let restored = ottla_server::server::restore::restore(
+        let restored = ottla_server::restore::restore(
             &reader,
             (&start, &FirstVoters::Configured),
             &options,

@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering;
 use ottla_admin::Admin;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_client::client::security::ClientSecurity;
-use ottla_client::client::{CallError, Client, check_error_code};
+use ottla_client::security::ClientSecurity;
+use ottla_client::{CallError, Client, check_error_code};
 use ottla_protocol::messages::alter_client_quotas_request::{
     AlterClientQuotasRequest, EntityData, EntryData, OpData,
 };

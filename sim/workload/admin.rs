@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use ottla_base::env::Env;
 use ottla_base::types::{Offset, TopicId};
-use ottla_client::client::fetch::{EARLIEST, LATEST};
-use ottla_client::client::{CallError, Client, Topic};
+use ottla_client::fetch::{EARLIEST, LATEST};
+use ottla_client::{CallError, Client, Topic};
 use ottla_protocol::error::ErrorCode;
 use ottla_sim_plan::clients::{AdminAction, AdminStep};
 use ottla_sim_world::history::{Answer, HistoryEvent, Operation, incarnation};

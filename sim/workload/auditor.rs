@@ -10,7 +10,7 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{NodeId, Offset, TopicIdPartition};
-use ottla_client::client::Client;
+use ottla_client::Client;
 use ottla_coordinator::group::consumer::assignor::Assignor;
 use ottla_coordinator::group::kind::GroupKind;
 use ottla_coordinator::group::{self, Groups};

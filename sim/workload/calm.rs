@@ -11,7 +11,7 @@ use std::time::Duration;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::{Offset, TopicIdPartition};
-use ottla_client::client::CallError;
+use ottla_client::CallError;
 use tokio::sync::watch;
 
 use super::Workload;

@@ -10,8 +10,8 @@ use std::time::Duration;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::Offset;
-use ottla_client::client::group::Committer;
-use ottla_client::client::{CallError, Client, Topic, check_error_code};
+use ottla_client::group::Committer;
+use ottla_client::{CallError, Client, Topic, check_error_code};
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::delete_groups_request::DeleteGroupsRequest;
 use ottla_protocol::messages::offset_delete_request::{

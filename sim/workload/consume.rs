@@ -10,13 +10,13 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{NodeId, Offset, TopicId};
-use ottla_client::client::consumer::READ_COMMITTED;
-use ottla_client::client::fetch::{
+use ottla_client::consumer::READ_COMMITTED;
+use ottla_client::fetch::{
     EARLIEST, FetchOptions, FetchTarget, Fetched, FetchedPartition, LATEST, OffsetAndTimestamp,
     fetched_partitions,
 };
-use ottla_client::client::fetch_session::FetchSession;
-use ottla_client::client::{CallError, Client, Topic, check_error_code};
+use ottla_client::fetch_session::FetchSession;
+use ottla_client::{CallError, Client, Topic, check_error_code};
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,

@@ -9,7 +9,7 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{NodeId, TopicIdPartition};
-use ottla_client::client::{CallError, Client, Topic, check_error_code};
+use ottla_client::{CallError, Client, Topic, check_error_code};
 use ottla_protocol::api::ApiKey;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::consumer_group_heartbeat_request::{

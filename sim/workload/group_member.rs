@@ -2,7 +2,7 @@
 //! they find the coordinator, what an error costs them, and how their leader assigns partitions.
 
 use bytes::Bytes;
-use ottla_client::client::CallError;
+use ottla_client::CallError;
 use ottla_protocol::api::ApiKey;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::heartbeat_request::HeartbeatRequest;

@@ -10,7 +10,7 @@ use ottla_base::env::clock::Clock;
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{DirectoryId, NodeId, TopicId};
 use ottla_broker::api::table::APIS;
-use ottla_client::client::{CallError, Client, ClientOptions};
+use ottla_client::{CallError, Client, ClientOptions};
 use ottla_metadata::image::ConfigResource;
 use ottla_protocol::api::ApiKey;
 use ottla_protocol::error::ErrorCode;

@@ -4,9 +4,9 @@
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::Offset;
-use ottla_client::client::fetch::{EARLIEST, FetchOptions, FetchTarget, LATEST};
-use ottla_client::client::{CallError, Client, Topic};
-use ottla_config::config::store::TIERED;
+use ottla_client::fetch::{EARLIEST, FetchOptions, FetchTarget, LATEST};
+use ottla_client::{CallError, Client, Topic};
+use ottla_config::values::store::TIERED;
 use ottla_protocol::error::ErrorCode;
 use ottla_sim_plan::Plan;
 use ottla_sim_world::history::HistoryEvent;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::{NodeId, TopicId};
-use ottla_client::client::{CallError, Client};
+use ottla_client::{CallError, Client};
 use ottla_protocol::api::ApiKey;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::find_coordinator_request::FindCoordinatorRequest;

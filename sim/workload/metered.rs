@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_client::client::connection::Connection;
-use ottla_client::client::{CallError, Client, Topic, check_error_code};
+use ottla_client::connection::Connection;
+use ottla_client::{CallError, Client, Topic, check_error_code};
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::describe_groups_request::DescribeGroupsRequest;
 use ottla_protocol::messages::describe_log_dirs_request::DescribeLogDirsRequest;

@@ -8,7 +8,7 @@ use std::io;
 
 use ottla_base::env::Env;
 use ottla_base::types::NodeId;
-use ottla_client::client::{CallError, Client};
+use ottla_client::{CallError, Client};
 use ottla_protocol::api::ApiKey;
 use ottla_protocol::records::crc;
 use ottla_protocol::wire::Request;

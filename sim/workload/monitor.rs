@@ -11,7 +11,7 @@ use ottla_admin::survey::Survey;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::cold::{ColdCollect, ColdSort};
-use ottla_client::client::{CallError, Client, ClientOptions, Topic, check_error_code};
+use ottla_client::{CallError, Client, ClientOptions, Topic, check_error_code};
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::cold::ColdCollect;
-use ottla_client::client::{CallError, Client, check_error_code};
+use ottla_client::{CallError, Client, check_error_code};
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::alter_partition_reassignments_request::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,

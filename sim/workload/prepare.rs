@@ -4,8 +4,8 @@ use std::sync::atomic::Ordering;
 
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_client::client::CallError;
-use ottla_config::config::replicas::FULL_FACTOR;
+use ottla_client::CallError;
+use ottla_config::values::replicas::FULL_FACTOR;
 use ottla_protocol::error::ErrorCode;
 use ottla_sim_world::history::Operation;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_client::client::Client;
+use ottla_client::Client;
 use ottla_sim_invariants::Invariant;
 use ottla_sim_invariants::cases::Rule;
 use ottla_sim_invariants::subjects::{self, CALLS_MAX, Call, Level, Outcome, Request, Shape};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_client::client::{CallError, Client};
+use ottla_client::{CallError, Client};
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::alter_client_quotas_request::{
     AlterClientQuotasRequest, EntityData, EntryData, OpData,

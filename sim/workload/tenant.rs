@@ -8,10 +8,10 @@ use bytes::Bytes;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::{LeaderEpoch, Offset};
-use ottla_client::client::fetch::{FetchOptions, FetchTarget};
-use ottla_client::client::fetch_session::FetchSession;
-use ottla_client::client::security::ClientSecurity;
-use ottla_client::client::{CallError, Client, ClientOptions, Topic, check_error_code};
+use ottla_client::fetch::{FetchOptions, FetchTarget};
+use ottla_client::fetch_session::FetchSession;
+use ottla_client::security::ClientSecurity;
+use ottla_client::{CallError, Client, ClientOptions, Topic, check_error_code};
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
 use ottla_protocol::messages::produce_request::{

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_client::client::{CallError, Client};
+use ottla_client::{CallError, Client};
 use ottla_protocol::error::ErrorCode;
 use ottla_sim_plan::Plan;
 use ottla_sim_plan::clients::{

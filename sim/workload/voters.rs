@@ -8,7 +8,7 @@ use ottla_admin::voters::Voter;
 use ottla_admin::{Admin, Error};
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_client::client::{CallError, Client, check_error_code};
+use ottla_client::{CallError, Client, check_error_code};
 use ottla_protocol::messages::add_raft_voter_request::Listener;
 use ottla_protocol::messages::describe_quorum_request::{
     DescribeQuorumRequest, PartitionData, TopicData,

@@ -11,7 +11,7 @@ use madsim::task::AbortHandle;
 use ottla_base::env::counter::Counter;
 use ottla_base::env::store::{Store, StoreError, StoreOptions};
 use ottla_base::env::{Env, Task, probe};
-use ottla_base::types::bound::{Bound, Branch};
+use ottla_base::limits::bound::{Bound, Branch};
 use tokio::sync::oneshot;
 
 use crate::clock::SimClock;

@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
 use serde::{Deserialize, Serialize};
 
 /// Faults wait for a step of this work.

@@ -16,8 +16,8 @@ use std::time::Duration;
 use madsim::runtime::{Handle, NodeHandle, Runtime};
 use ottla_base::env::erased::DynEnv;
 use ottla_base::env::probe::Event;
+use ottla_base::limits::bound::Branch;
 use ottla_base::types::NodeId;
-use ottla_base::types::bound::Branch;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 

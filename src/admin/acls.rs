@@ -1,7 +1,7 @@
 //! Lists, adds and deletes ACLs.
 
 use ottla_base::types::cold::ColdSort;
-use ottla_config::config::authorizer::SuperUsers;
+use ottla_config::values::authorizer::SuperUsers;
 use ottla_metadata::authorizer::Policy;
 use ottla_protocol::messages::create_acls_request::{AclCreation, CreateAclsRequest};
 use ottla_protocol::messages::delete_acls_request::{DeleteAclsFilter, DeleteAclsRequest};

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ottla_base::types::cold::ColdSort;
-use ottla_client::client::CallError;
+use ottla_client::CallError;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::envelope_request::EnvelopeRequest;
 use ottla_protocol::messages::envelope_response::EnvelopeResponse;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use ottla_base::types::address::format_address;
+use ottla_base::text::address::format_address;
 use ottla_base::types::cold::ColdSort;
-use ottla_client::client::CallError;
+use ottla_client::CallError;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::describe_cluster_request::DescribeClusterRequest;
 use ottla_protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};

@@ -21,7 +21,7 @@
 //!    everybody out, or end all groups.
 //! 4. `reassignment` plans and carries out moves of replicas, and `voters` changes the quorum.
 //!    `survey` finds out which nodes are up, and `visibility` whether topics are hidden.
-//! 5. `health` joins what the metadata shows with what each broker reports (`broker/trouble`).
+//! 5. `health` joins what the metadata shows with what each broker reports (`metrics/trouble`).
 //! 6. `mirror` copies topics and groups from another cluster.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
@@ -38,10 +38,10 @@ use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::Boxed;
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{Instant, NodeId};
-use ottla_client::client::any_request::{AnyRequest, AnyResponse};
-use ottla_client::client::retry::Backoff;
-use ottla_client::client::shared::SharedClient;
-use ottla_client::client::{CallError, Client};
+use ottla_client::any_request::{AnyRequest, AnyResponse};
+use ottla_client::retry::Backoff;
+use ottla_client::shared::SharedClient;
+use ottla_client::{CallError, Client};
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::wire::{Request, Text};
 use ottla_security::budget::ConsoleMemory;

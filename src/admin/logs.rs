@@ -4,12 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 
 use ottla_base::types::{Instant, Offset};
-use ottla_client::client::consumer::ConsumedRecord;
-use ottla_client::client::fetch::{
-    EARLIEST, FetchOptions, FetchTarget, LATEST, fetched_partitions,
-};
-use ottla_client::client::fetch_session::request_without_session;
-use ottla_client::client::{CallError, Topic, read_topic};
+use ottla_client::consumer::ConsumedRecord;
+use ottla_client::fetch::{EARLIEST, FetchOptions, FetchTarget, LATEST, fetched_partitions};
+use ottla_client::fetch_session::request_without_session;
+use ottla_client::{CallError, Topic, read_topic};
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::records::batch::Batch;
 

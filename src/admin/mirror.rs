@@ -39,8 +39,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ottla_base::env::Env;
-use ottla_client::client::Client;
-use ottla_client::client::shared::SharedClient;
+use ottla_client::Client;
+use ottla_client::shared::SharedClient;
 
 use self::trouble::Failed;
 use crate::{Admin, Limits};

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ottla_client::client::fetch::{EARLIEST, EARLIEST_LOCAL};
-use ottla_client::client::offsets::{Isolation, Position};
+use ottla_client::fetch::{EARLIEST, EARLIEST_LOCAL};
+use ottla_client::offsets::{Isolation, Position};
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use ottla_base::types::Instant;
 use ottla_base::types::cold::ColdCollect;
-use ottla_client::client::CallError;
+use ottla_client::CallError;
 use ottla_protocol::messages::envelope_request::EnvelopeRequest;
 use ottla_protocol::messages::envelope_response::EnvelopeResponse;
 use ottla_protocol::queue::{IN_FLIGHT_MARK, InFlight};

@@ -4,15 +4,13 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use ottla_base::env::erased::Boxed;
-use ottla_config::config::encoding;
+use ottla_config::sources::encoding;
 use ottla_protocol::messages::envelope_request::EnvelopeRequest;
-use ottla_schema::schema::Format;
-use ottla_schema::schema::content::{Content, Guid, Reference, Resolved, SchemaKey};
-use ottla_schema::schema::frame::{self, Part};
-use ottla_schema::schema::model::{IMPORT_BYTES_MAX, IMPORTS_MAX, Invalid};
-use ottla_schema::schema::rest::{
-    Body, Call, Error, Method, Reply, SCHEMAS_MARK, code, escaped, members,
-};
+use ottla_schema::Format;
+use ottla_schema::content::{Content, Guid, Reference, Resolved, SchemaKey};
+use ottla_schema::frame::{self, Part};
+use ottla_schema::model::{IMPORT_BYTES_MAX, IMPORTS_MAX, Invalid};
+use ottla_schema::rest::{Body, Call, Error, Method, Reply, SCHEMAS_MARK, code, escaped, members};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

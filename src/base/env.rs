@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use ::tokio::io::AsyncWriteExt;
+use tokio::io::AsyncWriteExt;
 
 use self::clock::Clock;
 use self::disk::{Disk, File};
 use self::net::{Conn, Net};
-use crate::types::bound::{Bound, Branch, Work};
+use crate::limits::bound::{Bound, Branch, Work};
 
 pub mod clock;
 pub mod counter;

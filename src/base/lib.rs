@@ -20,10 +20,11 @@
 //! 2. `env/erased` hides any `Env` behind one type, `DynEnv`, so the broker is compiled once.
 //!    `env/probe` has the events that the broker reports to the simulator, and `env/nonblocking`
 //!    marks the code that must never wait for a disk.
-//! 3. `types` gives offsets, epochs, ids and instants a type each. `types/partition_map` is the
-//!    compact map of all partitions, `types/rate_limit` the token bucket of the throttles, and
-//!    `types/retry_warning` decides when endless retries warn. The bounds on one step of long work
-//!    (`types/bound`) come through `Env`, so that a simulation can shrink them.
+//! 3. `types` gives offsets, epochs, ids and instants a type each, and `types/partition_map` is the
+//!    compact map of all partitions. `text` reads and writes addresses, dates and shell words.
+//!    `limits/rate_limit` is the token bucket of the throttles, and
+//!    `limits/retry_warning` decides when endless retries warn. The bounds on one step of long work
+//!    (`limits/bound`) come through `Env`, so that a simulation can shrink them.
 //! 4. `metrics` has counters and histograms, and `metrics/exposition` their text for Prometheus.
 //! 5. `logging` has the macros that all crates log with.
 //!
@@ -35,7 +36,7 @@
 //! use std::time::Duration;
 //!
 //! use ottla_base::types::Instant;
-//! use ottla_base::types::rate_limit::RateLimit;
+//! use ottla_base::limits::rate_limit::RateLimit;
 //!
 //! let start = Instant::default();
 //! let mut throttle = RateLimit::default();
@@ -50,8 +51,10 @@
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 
 pub mod env;
+pub mod limits;
 pub mod logging;
 pub mod metrics;
+pub mod text;
 pub mod types;
 
 /// What the log targets of this crate begin with.

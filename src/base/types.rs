@@ -10,21 +10,9 @@ use base64::display::Base64Display;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 
-pub mod address;
-pub mod bound;
 pub mod client_key;
 pub mod cold;
-pub mod csv_field;
-pub mod date;
-pub mod iso_duration;
-pub mod log_limiter;
 pub mod partition_map;
-pub mod rate_limit;
-pub mod rate_limits;
-pub mod retry_warning;
-pub mod shell;
-pub mod steps;
-pub mod work_count;
 
 /// A position in a partition's log. Offsets start at 0.
 #[derive(

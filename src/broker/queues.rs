@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use ottla_base::env::erased::DynEnv;
-use ottla_storage::storage::Storage;
+use ottla_storage::replicas::Storage;
 
 use self::share_partitions::SharePartitions;
 use crate::coordination::coordinators::Coordinators;

@@ -4,10 +4,10 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use ottla_protocol::records::record::Record;
-use ottla_schema::schema::content::SchemaKey;
-use ottla_schema::schema::decoder::{Decoder, Missing, with_decoded};
-use ottla_schema::schema::frame::Part;
-use ottla_schema::schema::model::Selection;
+use ottla_schema::content::SchemaKey;
+use ottla_schema::decoder::{Decoder, Missing, with_decoded};
+use ottla_schema::frame::Part;
+use ottla_schema::model::Selection;
 
 /// Binary data can seem to name any schema. The real ids of a fresh registry are the lowest ones.
 const MISSING_MAX: usize = 64;
@@ -36,8 +36,8 @@ pub fn add_missing(decoder: &Decoder, record: &Record, missing: &mut BTreeSet<Sc
 
 #[cfg(test)]
 mod tests {
-    use ottla_schema::schema::Format;
-    use ottla_schema::schema::content::{Content, Resolved};
+    use ottla_schema::Format;
+    use ottla_schema::content::{Content, Resolved};
 
     use super::*;
 

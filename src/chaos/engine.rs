@@ -10,10 +10,10 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use ottla_config::config::unit::duration;
+use ottla_config::values::unit::duration;
 use ottla_os::TokioEnv;
-use ottla_tools::failure::Failure;
-use ottla_tools::signals::StopSignals;
+use ottla_commands::failure::Failure;
+use ottla_commands::signals::StopSignals;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::input::InputFlags;
@@ -268,7 +268,7 @@ async fn search(env: TokioEnv, arguments: &RunArguments) -> Result<(), Failure> 
 }
 
 async fn replay(env: TokioEnv, arguments: &ReplayArguments) -> Result<(), Failure> {
-    let mut plan = ottla_tools::plan_file::read(&arguments.plan, Plan::parse)?;
+    let mut plan = ottla_commands::plan_file::read(&arguments.plan, Plan::parse)?;
     if !arguments.command.is_empty() {
         plan.setup.command = arguments.command.clone();
     }

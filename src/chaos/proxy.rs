@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ottla_base::types::{Instant, NodeId, TopicId};
-use ottla_schema::schema::content::SchemaKey;
-use ottla_schema::schema::decoder::Source;
+use ottla_schema::content::SchemaKey;
+use ottla_schema::decoder::Source;
 
 use self::armed::{Active, Armed};
 use super::fault::{Action, Fault, Moment, Until};

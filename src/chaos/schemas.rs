@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use ottla_admin::Admin;
 use ottla_admin::schemas::resolve;
-use ottla_schema::schema::content::SchemaKey;
-use ottla_schema::schema::decoder::Source;
-use ottla_schema::schema::rest::Error;
+use ottla_schema::content::SchemaKey;
+use ottla_schema::decoder::Source;
+use ottla_schema::rest::Error;
 
 /// The registry is away for a moment when a fault restarts its broker.
 const ATTEMPTS_MAX: usize = 50;

@@ -24,8 +24,8 @@ use ottla_protocol::records::batch::Batch;
 use ottla_protocol::records::crc;
 use ottla_protocol::records::record::Record;
 use ottla_protocol::wire::{DecodeError, Records, Text};
-use ottla_schema::schema::content::SchemaKey;
-use ottla_schema::schema::decoder::Decoder;
+use ottla_schema::content::SchemaKey;
+use ottla_schema::decoder::Decoder;
 
 use super::decoding::{add_missing, decoded};
 use super::history::{Acknowledge, Call, Commit, Event, Place, Produce};

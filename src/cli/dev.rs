@@ -11,13 +11,13 @@ use std::time::Duration;
 use std::{env, fs, io};
 
 use clap::Args;
-use ottla_base::types::shell;
+use ottla_base::text::shell;
 use ottla_chaos::engine::processes::how;
 use ottla_os::private;
 use ottla_os::sys::NATIVE;
-use ottla_tools::failure::Failure;
-use ottla_tools::output;
-use ottla_tools::signals::StopSignals;
+use ottla_commands::failure::Failure;
+use ottla_commands::output;
+use ottla_commands::signals::StopSignals;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 

@@ -4,7 +4,7 @@
 use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use ottla_config::config::unit::duration;
+use ottla_config::values::unit::duration;
 
 /// The flags of all commands that ask brokers, and whether each takes a value.
 const CLIENT_FLAGS: [(&str, bool); 7] = [

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::sync::LazyLock;
 
-use ottla_tools::output::Output;
+use ottla_commands::output::Output;
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 

@@ -1,18 +1,18 @@
 //! Finds and starts one of Kafka's command-line tools by the name that the binary was called by.
 //!
-//! Most tools only ask brokers, and are in `ottla-tools`. The two here read a node's directories.
+//! Most tools only ask brokers, and are in `ottla-commands`. The two here read a node's directories.
 
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{ArgMatches, Args, Command};
-use ottla_tools::escape::visible as plain;
-use ottla_tools::kafka::{
+use ottla_commands::escape::visible as plain;
+use ottla_commands::kafka::{
     acls, api_versions, arguments, cluster, configs, connection, consumer, error, groups, join,
     offsets, print, print_line, producer, reassign, topics,
 };
-use ottla_tools::output;
+use ottla_commands::output;
 
 use self::error::Error;
 

@@ -1,13 +1,13 @@
 //! The command line: its parser, and the commands that start a node or work on its files.
 //!
 //! Each subcommand has a file, and `ottla` alone is `ottla serve`. The commands that only ask
-//! brokers are in the crate `tools`, and `ottla chaos` is in the crate `chaos`.
+//! brokers are in the crate `commands`, and `ottla chaos` is in the crate `chaos`.
 //!
 //! # Invariants
 //!
 //! - Data goes to standard output, and messages to standard error.
 //! - An error is one line that says what, where, why and what to do. The exit code says of which
-//!   kind it was (`tools/failure`).
+//!   kind it was (`commands/failure`).
 //! - What is global in a node's process is set up here and not in `server`: the log's subscriber
 //!   and the handlers of signals.
 //!
@@ -22,7 +22,7 @@
 //! 4. `storage`, `log`, `security`, `backup` and `restore` work on directories and object stores.
 //!    `owner` checks whose directories they are, and `volumes` that none is passed over.
 //!    `first_start` decides whether empty ones may be formatted.
-//! 5. `tests` runs the commands, also those of `tools`, against a node in the same process.
+//! 5. `tests` runs the commands, also those of `commands`, against a node in the same process.
 
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -34,9 +34,9 @@ use std::{env, io};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use ottla_chaos::engine as chaos;
-use ottla_tools::ask::Ask;
-use ottla_tools::table::Printer;
-use ottla_tools::{escape, output, profile, session};
+use ottla_commands::ask::Ask;
+use ottla_commands::table::Printer;
+use ottla_commands::{escape, output, profile, session};
 
 mod backup;
 mod banner;

@@ -4,13 +4,13 @@ use std::net::{IpAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::{env, io};
 
-use ottla_config::config::builder::{ConfigBuilder, ExpectedCluster, StartupConfig};
-use ottla_config::config::environment::CLUSTER_ID_VARIABLES;
-use ottla_config::config::layers::Origin;
-use ottla_config::config::second_cluster;
+use ottla_config::checks::second_cluster;
+use ottla_config::layers::Origin;
+use ottla_config::sources::builder::{ConfigBuilder, ExpectedCluster, StartupConfig};
+use ottla_config::sources::environment::CLUSTER_ID_VARIABLES;
 use ottla_storage::directory::{meta_properties, startup};
-use ottla_tools::config_file::{lookup, read};
-use ottla_tools::failure::Failure;
+use ottla_commands::config_file::{lookup, read};
+use ottla_commands::failure::Failure;
 
 use super::serve::Arguments;
 use super::volumes;
@@ -68,7 +68,7 @@ pub fn load(arguments: &Arguments) -> Result<StartupConfig, Failure> {
         settings.set("http.listener", at, Origin::CommandLine);
     }
     if let Some(at) = &arguments.schema_registry {
-        settings.set(ottla_config::config::schemas::LISTENER, at, Origin::CommandLine);
+        settings.set(ottla_config::values::schemas::LISTENER, at, Origin::CommandLine);
     }
     if let Some(id) = arguments.node_id {
         settings.set("node.id", &id.to_string(), Origin::CommandLine);

@@ -4,9 +4,9 @@ use std::io::{self, BufWriter};
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
-use ottla_tools::failure::Failure;
-use ottla_tools::refusal::PARTLY_DONE;
-use ottla_tools::table::Printer;
+use ottla_commands::failure::Failure;
+use ottla_commands::refusal::PARTLY_DONE;
+use ottla_commands::table::Printer;
 
 mod dump;
 pub mod metadata;
@@ -60,7 +60,7 @@ pub fn run(command: &Command) -> Result<(), Failure> {
     if done.is_ok() && !lines.is_empty() {
         return Err(Failure::Several { code: PARTLY_DONE, lines });
     }
-    lines.iter().for_each(|line| ottla_tools::output::warn(line));
+    lines.iter().for_each(|line| ottla_commands::output::warn(line));
     done
 }
 
@@ -69,7 +69,7 @@ fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> Failure {
         let line = format!("cannot read {}: {error}", path.display());
         match error.kind() {
             io::ErrorKind::NotFound => {
-                Failure::Request { code: ottla_tools::refusal::NOT_FOUND, line }
+                Failure::Request { code: ottla_commands::refusal::NOT_FOUND, line }
             }
             _ => Failure::Disk(line),
         }

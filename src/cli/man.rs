@@ -5,7 +5,7 @@ use std::path::Path;
 
 use clap::Command;
 use clap_mangen::Man;
-use ottla_tools::failure::Failure;
+use ottla_commands::failure::Failure;
 
 pub const EXAMPLES: &str = "\
 Examples:

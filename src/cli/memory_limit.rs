@@ -3,10 +3,10 @@
 //! The defaults add up to over 3 GiB. Under a lower limit the kernel would kill the node before any
 //! of them makes a client wait.
 
-use ottla_config::config::broker::{BROKER_OPTIONS, BrokerConfig};
-use ottla_config::config::builder::StartupConfig;
-use ottla_config::config::layers::{Origin, Setting};
-use ottla_config::config::option::find;
+use ottla_config::layers::{Origin, Setting};
+use ottla_config::option::find;
+use ottla_config::sources::builder::StartupConfig;
+use ottla_config::tables::broker::{BROKER_OPTIONS, BrokerConfig};
 use ottla_os::sys::MemoryLimit;
 
 /// An option that gets at most the limit divided by `parts`.
@@ -66,7 +66,7 @@ fn default_of(name: &str) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use ottla_config::config::builder::ConfigBuilder;
+    use ottla_config::sources::builder::ConfigBuilder;
 
     use super::*;
 

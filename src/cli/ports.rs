@@ -6,8 +6,8 @@ use std::path::Path;
 use std::{fs, io, process};
 
 use ottla_os::private;
-use ottla_server::server::monitor::{HttpAddress, WebAddresses};
-use ottla_server::server::node::Ready;
+use ottla_server::monitor::{HttpAddress, WebAddresses};
+use ottla_server::node::Ready;
 use serde::Serialize;
 
 #[derive(Serialize)]

@@ -7,21 +7,21 @@ use clap::Args;
 use ottla_admin::words::plural;
 use ottla_base::types::NodeId;
 use ottla_base::types::cold::ColdCollect;
-use ottla_config::config::builder::StartupConfig;
-use ottla_config::config::lifetimes::Lifetimes;
-use ottla_config::config::store::RETENTION_PAUSED;
+use ottla_config::checks::lifetimes::Lifetimes;
+use ottla_config::sources::builder::StartupConfig;
+use ottla_config::values::store::RETENTION_PAUSED;
 use ottla_metadata::topic::Topic;
 use ottla_os::TokioEnv;
-use ottla_server::server::format::FirstVoters;
-use ottla_server::server::restore::choice::{Wanted, name_of};
-use ottla_server::server::restore::layout::RestoreOptions;
-use ottla_server::server::restore::{RestoreError, Restored, restore};
+use ottla_server::node::format::FirstVoters;
+use ottla_server::restore::choice::{Wanted, name_of};
+use ottla_server::restore::layout::RestoreOptions;
+use ottla_server::restore::{RestoreError, Restored, restore};
 use ottla_storage::remote::point_reader::PointReader;
-use ottla_tools::failure::Failure;
-use ottla_tools::progress;
-use ottla_tools::refusal::CONFLICT;
-use ottla_tools::session::{self, Flags};
-use ottla_tools::table::{Printer, size};
+use ottla_commands::failure::Failure;
+use ottla_commands::progress;
+use ottla_commands::refusal::CONFLICT;
+use ottla_commands::session::{self, Flags};
+use ottla_commands::table::{Printer, size};
 use serde_json::json;
 
 use self::missing::{damaged_records, excluded_records, fail_if_any, with_remedy};
@@ -80,7 +80,7 @@ pub struct Arguments {
 }
 
 fn topic_name(name: &str) -> Result<String, &'static str> {
-    match ottla_controller::controller::topics::check_name(name) {
+    match ottla_controller::topics::check_name(name) {
         Ok(()) if Topic::is_internal(name) || name == "__cluster_metadata" => {
             Err("an internal topic comes back only with its cluster")
         }

@@ -6,16 +6,16 @@ use std::time::Duration;
 use clap::Args;
 use clap::builder::BoolishValueParser;
 use ottla_base::{info, warn};
-use ottla_config::config::http::HttpListener;
-use ottla_config::config::unit::duration;
+use ottla_config::values::http::HttpListener;
+use ottla_config::values::unit::duration;
 use ottla_os::TokioEnv;
 use ottla_os::sys::NATIVE;
-use ottla_server::server::monitor::{HttpAddress, Supervisor, WebAddresses};
-use ottla_server::server::node::{Ready, RunError};
+use ottla_server::monitor::{HttpAddress, Supervisor, WebAddresses};
+use ottla_server::node::{Ready, RunError};
 use ottla_storage::directory::error::DirectoryError;
-use ottla_tools::failure::Failure;
-use ottla_tools::output;
-use ottla_tools::signals::StopSignals;
+use ottla_commands::failure::Failure;
+use ottla_commands::output;
+use ottla_commands::signals::StopSignals;
 use sd_notify::NotifyState;
 
 use super::logging::{self, LogFormat};
@@ -138,7 +138,7 @@ fn announce(
         listeners = ready.advertised.join(","),
         http = web.http.as_ref().map(HttpAddress::url),
         schema_registry = web.schema_registry.as_ref().map(HttpAddress::url),
-        build = ottla_tools::optimization::build_warning(),
+        build = ottla_commands::optimization::build_warning(),
         "ready"
     );
 }
@@ -155,7 +155,7 @@ pub fn node_failure(error: RunError) -> Failure {
         RunError::Controller(_) => Failure::Disk(line),
         RunError::Listen(error) if error.is_of_security() => Failure::Config(vec![line]),
         RunError::Listen(it) if it.error.kind() == std::io::ErrorKind::AddrInUse => {
-            Failure::Request { code: ottla_tools::refusal::CONFLICT, line }
+            Failure::Request { code: ottla_commands::refusal::CONFLICT, line }
         }
         RunError::Listen(_) | RunError::Membership(_) | RunError::Unpublished => {
             Failure::Other(line)

@@ -5,8 +5,8 @@ use std::process;
 use std::time::Duration;
 
 use ottla_base::{info, warn};
-use ottla_tools::output;
-use ottla_tools::signals::StopSignals;
+use ottla_commands::output;
+use ottla_commands::signals::StopSignals;
 use sd_notify::NotifyState;
 
 use super::supervision;

@@ -4,7 +4,7 @@ use std::time::Duration;
 use std::{env, io};
 
 use ottla_base::{debug, info, warn};
-use ottla_config::config::layers::Layers;
+use ottla_config::layers::Layers;
 use ottla_os::sys::MemoryLimit;
 use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};

@@ -4,10 +4,10 @@ use std::io::{self, Cursor, Read, Write};
 use std::sync::{Arc, Mutex};
 
 use ottla_base::env::Env;
-use ottla_client::client::{Client, ClientOptions};
+use ottla_client::{Client, ClientOptions};
 use ottla_os::TokioEnv;
-use ottla_tools::failure::Failure;
-use ottla_tools::session::Session;
+use ottla_commands::failure::Failure;
+use ottla_commands::session::Session;
 use tempfile::TempDir;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;

@@ -1,4 +1,5 @@
-//! The options of a node, a topic and a group: their names, types, defaults and sources.
+//! The options of a node, a topic and a group: their names, types, defaults and sources. The keys
+//! are Kafka's. Pure, with its submodules.
 //!
 //! # Invariants
 //!
@@ -8,16 +9,16 @@
 //!
 //! # The way through the files
 //!
-//! The tables in `config/broker` and `config/topic` make the typed structs, the parser, the
-//! response to DescribeConfigs and `docs/configuration.md`. `config/builder` joins files, variables
-//! and flags. `config/security` finds the mistakes that stop every start, and `config/doubt` the
+//! The tables in `config/tables/broker` and `config/tables/topic` make the typed structs, the parser, the
+//! response to DescribeConfigs and `docs/configuration.md`. `config/sources/builder` joins files, variables
+//! and flags. `config/checks/security` finds the mistakes that stop every start, and `config/checks/doubt` the
 //! likely ones that stop only a new node.
 //!
 //! # Example
 //!
 //! ```
-//! use ottla_config::config::builder::ConfigBuilder;
-//! use ottla_config::config::layers::Origin;
+//! use ottla_config::sources::builder::ConfigBuilder;
+//! use ottla_config::layers::Origin;
 //!
 //! let with_partitions = |count| {
 //!     let mut builder = ConfigBuilder::default();
@@ -32,4 +33,16 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 
-pub mod config;
+pub mod checks;
+pub mod describe;
+pub mod docs;
+pub mod layers;
+pub mod option;
+pub mod per_listener;
+pub mod settings;
+pub mod sources;
+pub mod suggest;
+pub mod tables;
+#[cfg(test)]
+mod tests;
+pub mod values;

@@ -3,7 +3,9 @@
 //! `quorum` keeps the metadata log. The pure `quorum/raft` decides about elections, replication and
 //! commits, `quorum/driver` executes that, and `quorum/wire` translates to Kafka's messages.
 //!
-//! In `controller`, a request looks at the metadata image, and gives records and a response.
+//! The other files are the controller. A request (`controller/request`) looks at the metadata image,
+//! and gives records and a response. The controller applies the records to its own image at once,
+//! so that the next request sees them. Everybody else sees them when the quorum has committed them.
 //! `controller/driver` follows the log on every node. While its node leads the quorum it has a
 //! `controller/driver/term`, which decides.
 //!
@@ -32,7 +34,7 @@
 //! 3. `quorum/driver` appends the records. They are committed when a majority of the controllers
 //!    has synced them.
 //! 4. On every node `controller/driver` applies them to the image, `broker/lifecycle` gets the new
-//!    image, and `storage/apply` opens, configures or deletes partitions. Then `metadata/handle`
+//!    image, and `replicas/apply` opens, configures or deletes partitions. Then `metadata/handle`
 //!    publishes the image.
 //! 5. The node that the client asked waits until it has published the change itself, and then
 //!    responds.
@@ -51,17 +53,17 @@
 //!    new leader, and `partition/follower` truncates what that does not have.
 //! 4. Clients that ask the old leader, or the wrong one, are told the new one (`api/error`,
 //!    `api/fetch`, `api/produce`).
-//! 5. The broker comes back with the next `broker/registration`, follows, and joins the in-sync
+//! 5. The broker comes back with the next `membership/registration`, follows, and joins the in-sync
 //!    sets again.
 //!
 //! ## A sick disk
 //!
-//! 1. `directory/condition` knows the running calls, and `storage/health` samples them.
-//! 2. `broker/registration` names the directory in its heartbeats, and
+//! 1. `directory/condition` knows the running calls, and `replicas/health` samples them.
+//! 2. `membership/registration` names the directory in its heartbeats, and
 //!    `controller/elections/impaired` moves leaders and shrinks ISRs.
 //! 3. The follower says in its fetches that it is impaired, so `partition/leader` does not add it
 //!    again until it has recovered. A leader that misses the change learns of it by
-//!    `broker/epoch_check`.
+//!    `membership/epoch_check`.
 //!
 //! ## The failover of the controller
 //!
@@ -78,8 +80,51 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 
-pub mod controller;
+pub mod acls;
+pub mod alter_partition;
+pub mod api_error;
+pub mod assign_replicas_to_dirs;
+mod audited;
+pub mod bootstrap;
+pub mod broker_heartbeat;
+pub mod brokers;
+pub mod client_quotas;
+pub mod configs;
+pub mod context;
+mod cordon;
+mod current_step;
+pub mod driver;
+pub mod elect_leaders;
+pub mod elections;
+pub mod features;
+#[cfg(test)]
+mod growth;
+pub mod handle;
+pub mod heartbeat_connections;
+pub mod heartbeat_scans;
+mod internal_topics;
+pub mod min_isr;
+mod mirrors;
+pub mod mutation_quota;
+pub mod partition_change;
+pub mod partitions;
+pub mod periodic;
+pub mod placement;
+pub mod producer_ids;
 pub mod quorum;
+pub mod reassignments;
+pub mod replication_factor;
+pub mod reports;
+pub mod request;
+mod schemas;
+pub mod scram_credentials;
+pub mod sessions;
+pub mod snapshot_generator;
+pub mod testing;
+pub mod tokens;
+mod topic_index;
+pub mod topics;
+pub mod update_features;
 
 /// What the log targets of this crate begin with.
 const LOG_ROOT: &str = "ottla";

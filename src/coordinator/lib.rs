@@ -27,7 +27,7 @@
 //!
 //! A group is of one `group/kind`. In a classic group a member assigns the partitions. In
 //! `group/consumer`, `group/share` and `group/streams` the broker does, and `group/assigned` has
-//! their epochs, targets, reconciliation and rollback. `broker/group_jobs` assigns for large groups
+//! their epochs, targets, reconciliation and rollback. `lifecycle/group_jobs` assigns for large groups
 //! on other threads, and `queues/share_groups` has the state of a share group initialized and
 //! deleted.
 //!

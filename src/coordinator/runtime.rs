@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
 use ottla_base::types::{Instant, Offset, ProducerId, ProducerIdAndEpoch, VerificationGuard};
 use ottla_metadata::image::MetadataImage;
 use ottla_protocol::error::ErrorCode;

@@ -9,10 +9,10 @@
 use std::sync::Arc;
 
 use ottla_base::types::Offset;
-use ottla_config::config::schemas::TOPIC;
+use ottla_config::values::schemas::TOPIC;
 use ottla_metadata::authorizer::Access;
 use ottla_metadata::image::MetadataImage;
-use ottla_schema::schema::rest::{Call, Error, Reply, code};
+use ottla_schema::rest::{Call, Error, Reply, code};
 use ottla_security::audit::Change;
 
 use self::examination::Examination;

@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwapOption;
 use ottla_base::types::Instant;
-use ottla_config::config::broker::BrokerConfig;
+use ottla_config::tables::broker::BrokerConfig;
 use ottla_protocol::error::ErrorCode;
 use ottla_security::acl::{Acl, CLUSTER_NAME, Operation, Permission, ResourceType};
 use ottla_security::audit::{Audit, Refusal};

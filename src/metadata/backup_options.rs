@@ -1,6 +1,6 @@
 //! The options of backups and restores on which all nodes must agree. Only the metadata has them. Pure.
 
-use ottla_config::config::store::{
+use ottla_config::values::store::{
     COMPARE_RECORDS, EXCLUDED_TOPICS, RESTORE_ID, RESTORE_PRODUCER_ID_MIN, RESTORE_SOURCES,
     RETENTION_PAUSED, TIERED,
 };

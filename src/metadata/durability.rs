@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ottla_base::types::NodeId;
-use ottla_config::config::durability::risk;
+use ottla_config::checks::durability::risk;
 
 use crate::image::{ConfigResource, MetadataImage};
 

@@ -7,12 +7,12 @@ use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use ottla_base::types::address::format_address;
+use ottla_base::text::address::format_address;
 use ottla_base::types::{
     BrokerEpoch, DirectoryId, IncarnationId, LeaderEpoch, NodeId, Offset, TopicId,
 };
-use ottla_config::config::alter::ResourceType;
-use ottla_config::config::substitute::Substitute;
+use ottla_config::checks::alter::ResourceType;
+use ottla_config::checks::substitute::Substitute;
 
 use crate::acls::Acls;
 use crate::credentials::Credentials;
@@ -230,7 +230,7 @@ impl MetadataImage {
 
     /// The value of `mirror.source`, if the topic is a mirror.
     pub fn mirror_source(&self, topic: &str) -> Option<&str> {
-        self.topic_config(topic, ottla_config::config::mirror::SOURCE).map(str::trim)
+        self.topic_config(topic, ottla_config::values::mirror::SOURCE).map(str::trim)
     }
 
     /// The dynamic value of an option for `broker`: its own override, or else that of all brokers.

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ottla_base::types::cold::ColdCollect;
-use ottla_config::config::layers::Layers;
-use ottla_config::config::substitute::Substitute;
-use ottla_config::config::topic::TopicConfig;
+use ottla_config::checks::substitute::Substitute;
+use ottla_config::layers::Layers;
+use ottla_config::tables::topic::TopicConfig;
 use ottla_protocol::messages::config_record::ConfigRecord;
 
 use crate::image::{ConfigOverrides, ConfigResource, MetadataImage, Substituted};
@@ -107,10 +107,10 @@ fn prevent_lockout(stored: &ConfigOverrides, substitutes: &mut BTreeMap<Arc<str>
 
 #[cfg(test)]
 mod tests {
-    use ottla_config::config::broker::{BROKER_OPTIONS, BrokerConfig};
-    use ottla_config::config::option::Opt;
-    use ottla_config::config::quota::{QUOTA_OPTIONS, ReplicationQuotas};
-    use ottla_config::config::topic::TOPIC_OPTIONS;
+    use ottla_config::option::Opt;
+    use ottla_config::tables::broker::{BROKER_OPTIONS, BrokerConfig};
+    use ottla_config::tables::quota::{QUOTA_OPTIONS, ReplicationQuotas};
+    use ottla_config::tables::topic::TOPIC_OPTIONS;
 
     use super::*;
 

@@ -1,8 +1,9 @@
 //! Names the stored options, quotas and ACLs that are not in force as they are written, for the
 //! log, the health check and `ottla storage info`. Pure.
 
-use ottla_base::types::{NodeId, shell};
-use ottla_config::config::substitute::Substitute;
+use ottla_base::text::shell;
+use ottla_base::types::NodeId;
+use ottla_config::checks::substitute::Substitute;
 use ottla_security::acl::{Acl, Operation, Permission};
 
 use crate::image::{ConfigResource, MetadataImage};

@@ -9,7 +9,7 @@ use std::fmt;
 use std::ops::Bound;
 use std::sync::{Arc, Weak};
 
-use ottla_base::types::steps;
+use ottla_base::limits::steps;
 
 const CHUNK_LEN_MAX: usize = 64;
 

@@ -1,6 +1,6 @@
 //! What the metadata says about the schema registry. Pure.
 
-use ottla_config::config::schemas::{OWNER, SchemaRules, TOPIC};
+use ottla_config::values::schemas::{OWNER, SchemaRules, TOPIC};
 
 use crate::image::{ConfigResource, MetadataImage};
 

@@ -215,7 +215,7 @@ impl PartialOrd for Text {
 
 impl Ord for Text {
     fn cmp(&self, other: &Text) -> Ordering {
-        ottla_base::types::steps::count();
+        ottla_base::limits::steps::count();
         self.as_str().cmp(other)
     }
 }

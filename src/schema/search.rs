@@ -15,9 +15,9 @@ use self::compare::{Met, mismatch};
 use self::compile::Compiler;
 use self::fields::{Fields, Slots};
 use self::text::Words;
-use crate::schema::branches::RecordBranches;
-use crate::schema::decoder::Wanted;
-use crate::schema::model::Selection;
+use crate::branches::RecordBranches;
+use crate::decoder::Wanted;
+use crate::model::Selection;
 
 mod compare;
 mod compile;

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use ottla_base::types::{Instant, TopicId};
-use ottla_config::config::listener::ListenerRole;
+use ottla_config::values::listener::ListenerRole;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::principal::Principal;

@@ -10,7 +10,7 @@
 //!
 //! 1. `tls` turns keystores into rustls' configuration, which `Env` takes. `tls/trust` checks a
 //!    peer's chain of certificates.
-//! 2. `sasl` has each mechanism as a state machine, for both sides. On a broker, `server/handshake`
+//! 2. `sasl` has each mechanism as a state machine, for both sides. On a broker, `login/handshake`
 //!    and `server/login` drive TLS and SASL, and the result is a `principal`.
 //! 3. `acl` says what one ACL covers. The ACLs of a cluster are metadata, so `metadata/authorizer`
 //!    decides what a principal may do.

@@ -1,6 +1,6 @@
 //! No message quotes a secret, however its file is mangled.
 
-use ottla_config::config::builder::ConfigBuilder;
+use ottla_config::sources::builder::ConfigBuilder;
 use proptest::prelude::{ProptestConfig, any, prop_assert, proptest};
 use proptest::sample::Index;
 use proptest::test_runner::RngSeed;

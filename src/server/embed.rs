@@ -3,11 +3,11 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use ottla_base::env::erased::Boxed;
-use ottla_config::config::builder::StartupConfig;
+use ottla_config::sources::builder::StartupConfig;
 use ottla_os::TokioEnv;
 
-use crate::server::monitor::Supervisor;
-use crate::server::node::{Ready, RunError, run_supervised};
+use crate::monitor::Supervisor;
+use crate::node::{Ready, RunError, run_supervised};
 
 pub(crate) mod cluster;
 pub(crate) mod error;

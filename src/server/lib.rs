@@ -10,13 +10,13 @@
 //!
 //! # The ways through the files
 //!
-//! **`server`** has the listeners for clients, brokers and controllers. A connection passes
-//! `server/handshake` and `server/login`, and then `server/connection` hands its frames to the
-//! broker. `server/node` starts and stops everything in order.
+//! **`node`** starts and stops everything in order. **`listener`** accepts clients, brokers and
+//! controllers. Each passes **`login`**, and then **`connection`** hands its frames to the broker.
+//! **`restore`** writes the directories of a new node from a restore point.
 //!
-//! **`http`** runs hyper over `Env`, and `server/monitor` gives it its paths.
+//! **`http`** runs hyper over `Env`, and **`monitor`** gives it its paths.
 //!
-//! **`console`** is the JSON API of the web console, with its built pages; `server/console`
+//! **`console`** is the JSON API of the web console, with its built pages; `monitor/console`
 //! connects it to its node. Each handler sends Kafka's requests in the name of its user.
 //! `api/console` serves them on this broker or on another one, and `api/console/scan` is one step
 //! of a search.
@@ -31,8 +31,8 @@
 //!    locks the log directories, and checks whose they are.
 //! 2. `quorum/driver/open` opens the metadata log. `controller/driver` replays it, until this node
 //!    knows what is committed.
-//! 3. `broker/registration` registers a new incarnation of the broker, which is fenced.
-//! 4. `storage/open` opens the logs that the image assigns to this node. `log/recovery` reads what
+//! 3. `membership/registration` registers a new incarnation of the broker, which is fenced.
+//! 4. `replicas/open` opens the logs that the image assigns to this node. `log/recovery` reads what
 //!    a crash may have left after the recovery point.
 //! 5. The listeners for clients open, and the broker is unfenced.
 //! 6. `partition/replica/confirmation` lets each replica serve once it has compared its log with a
@@ -50,11 +50,16 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 
+mod connection;
 mod console;
 #[deny(missing_docs)]
 mod embed;
 pub mod http;
-pub mod server;
+pub mod listener;
+mod login;
+pub mod monitor;
+pub mod node;
+pub mod restore;
 
 pub use embed::{
     cluster::{Cluster, ClusterBuilder},

@@ -6,7 +6,7 @@
 //! # Invariants
 //!
 //! Each one names what holds it. Names in CamelCase are checkers of the simulator, and "the sweep"
-//! is `storage/tests/sweep`.
+//! is `replicas/tests/sweep`.
 //!
 //! - A log knows nothing of its topic but the id in `partition.metadata`, which `check_identity`
 //!   compares at each opening. Leader epochs never decrease along it: `log/epochs` asserts that.
@@ -31,8 +31,8 @@
 //!   `RecoveryKeepsDurable`, and the sweep's `delete_and_create_again`.
 //! - Nothing is awaited under the lock of a partition: its guard is not `Send`, as a task must be.
 //! - An idle partition has no task, no timer and no buffer: `tests/allocations.rs` counts its
-//!   bytes. It has no open file: `tests/single_broker/descriptors.rs`.
-//! - A replica belongs in at most one log directory: `storage/replicas` asserts that.
+//!   bytes. It has no open file: `tests/node/descriptors.rs`.
+//! - A replica belongs in at most one log directory: `replicas/table` asserts that.
 //! - An object is stored before anything names it: `StoredObjectsComplete`. It is deleted only as
 //!   the pure `remote/deletion` decides: `LastCopyKept` and `TiersKeepRetention`.
 //!
@@ -60,9 +60,9 @@
 //! `partition/replica/confirmation` when a restarted replica may serve. `partition/packed`
 //! serializes the state of an idle partition.
 //!
-//! **`storage`** is Kafka's LogManager. `storage/replicas` has one state for each replica, and the
-//! pure `storage/state` decides its transitions. Each operation has a file that is headed by its
-//! durable steps, and `storage/tests/sweep` fails each of its disk calls.
+//! **`replicas`** is Kafka's LogManager. `replicas/table` has one state for each replica, and the
+//! pure `replicas/state` decides its transitions. Each operation has a file that is headed by its
+//! durable steps, and `replicas/tests/sweep` fails each of its disk calls.
 //!
 //! ## An append
 //!
@@ -77,10 +77,10 @@
 //! 1. Whoever notices it reports its segment to `partition/corruption`.
 //! 2. `log/verify` finds all holes of that segment. The crate `broker` fetches their batches, and
 //!    the pure `log/patch` checks them.
-//! 3. `log/cleaner/rewrite` copies the segment, and `storage/repair` swaps the copy in.
+//! 3. `log/cleaner/rewrite` copies the segment, and `replicas/repair` swaps the copy in.
 //! 4. If no patch fits, `partition/recopy` replaces all closed segments by those of one peer.
 //!
-//! If the damage keeps the log from opening, `storage/quarantine` makes way for a new copy.
+//! If the damage keeps the log from opening, `replicas/quarantine` makes way for a new copy.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
@@ -89,7 +89,7 @@ pub mod directory;
 pub mod log;
 pub mod partition;
 pub mod remote;
-pub mod storage;
+pub mod replicas;
 
 /// What the log targets of this crate begin with.
 const LOG_ROOT: &str = "ottla";

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use ottla_base::env::disk::File;
 use ottla_base::env::{Branches, Env, FileOf};
-use ottla_base::types::bound::{Bound, Work};
+use ottla_base::limits::bound::{Bound, Work};
 use ottla_base::types::{Instant, LeaderEpoch, Offset};
 use serde::{Deserialize, Serialize};
 

@@ -20,9 +20,9 @@ use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::env::erased::disk::DynFile;
 use ottla_base::env::probe::Cause;
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
 use ottla_base::types::{BrokerEpoch, NodeId, Offset, TopicId, TopicIdPartition};
-use ottla_config::config::topic::TopicConfig;
+use ottla_config::tables::topic::TopicConfig;
 use ottla_metadata::topic::PartitionRegistration;
 use tokio::sync::RwLock;
 

@@ -66,7 +66,7 @@ impl Requests {
             requests.defaults.on_option(name.trim_start_matches("log."), Some(value));
         }
 
-        for topic in [group::TOPIC, transaction::TOPIC, ottla_config::config::schemas::TOPIC] {
+        for topic in [group::TOPIC, transaction::TOPIC, ottla_config::values::schemas::TOPIC] {
             requests.topic(topic).compaction = true;
         }
         requests.topic(share::TOPIC).pruning = true;

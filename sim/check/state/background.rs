@@ -5,9 +5,9 @@
 use std::path::Path;
 
 use ottla_base::types::{DirectoryId, Offset, TopicId};
-use ottla_config::config::builder::StartupConfig;
-use ottla_config::config::topic::TopicConfig;
-use ottla_controller::controller::context::owned_overrides;
+use ottla_config::sources::builder::StartupConfig;
+use ottla_config::tables::topic::TopicConfig;
+use ottla_controller::context::owned_overrides;
 use ottla_controller::quorum::snapshot::SnapshotId;
 use ottla_metadata::image::{ConfigResource, MetadataImage};
 use ottla_sim_plan::{DATA_DIR, SECOND_DIR};

@@ -5,7 +5,7 @@
 //! by the smallest ISR that it has led, and by the most that the partition ever needed.
 
 use ottla_base::types::Offset;
-use ottla_config::config::replicas::MIN_ISR;
+use ottla_config::values::replicas::MIN_ISR;
 use ottla_sim_invariants::Invariant::DurableBeforeAck;
 use ottla_sim_world::world::id_of;
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use ottla_base::env::probe::{Event, RetentionRules};
 use ottla_base::types::{Offset, TopicId, TopicIdPartition};
-use ottla_config::config::topic::TopicConfig;
-use ottla_controller::controller::context::owned_overrides;
+use ottla_config::tables::topic::TopicConfig;
+use ottla_controller::context::owned_overrides;
 use ottla_metadata::image::{ConfigResource, MetadataImage};
 use ottla_sim_invariants::Invariant::{
     self, ManifestFenced, RecordsInSomeTier, RestoreIsConsistent, StoredObjectsComplete,

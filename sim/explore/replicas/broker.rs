@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ottla_base::types::{BrokerEpoch, Instant, NodeId, Offset};
-use ottla_config::config::topic::TopicConfig;
+use ottla_config::tables::topic::TopicConfig;
 use ottla_metadata::topic::PartitionRegistration;
 use ottla_storage::log::epochs::LeaderEpochs;
 use ottla_storage::partition::follower::{ReplicaFetch, ReplicaFetchResult};

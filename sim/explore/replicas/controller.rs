@@ -4,9 +4,9 @@
 //! this file it is the number of the broker's process.
 
 use ottla_base::types::{BrokerEpoch, LeaderEpoch, NodeId};
-use ottla_config::config::topic::TopicConfig;
-use ottla_controller::controller::broker_heartbeat;
-use ottla_controller::controller::testing::TestController;
+use ottla_config::tables::topic::TopicConfig;
+use ottla_controller::broker_heartbeat;
+use ottla_controller::testing::TestController;
 use ottla_metadata::topic::PartitionRegistration;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::alter_partition_request::{

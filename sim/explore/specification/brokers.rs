@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use ottla_base::types::{BrokerEpoch, DirectoryId, Instant, NodeId};
-use ottla_controller::controller::broker_heartbeat::{self, Suspect};
-use ottla_controller::controller::elect_leaders;
-use ottla_controller::controller::sessions::Presence;
-use ottla_controller::controller::testing::TestController;
+use ottla_controller::broker_heartbeat::{self, Suspect};
+use ottla_controller::elect_leaders;
+use ottla_controller::sessions::Presence;
+use ottla_controller::testing::TestController;
 use ottla_metadata::topic::PartitionRegistration;
 use ottla_protocol::messages::alter_partition_request::{
     AlterPartitionRequest, BrokerState, PartitionData, TopicData,

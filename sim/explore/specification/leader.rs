@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use ottla_base::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset};
-use ottla_config::config::topic::TopicConfig;
+use ottla_config::tables::topic::TopicConfig;
 use ottla_metadata::topic::PartitionRegistration;
 use ottla_sim_world::prng::Prng;
 use ottla_storage::partition::leader::FollowerState;

@@ -7,7 +7,7 @@
 //! The world has no tiers, relaxed syncs, damage, leaps of the clocks or old logs, because those
 //! need excuses. It also leaves out the checks of hygiene, such as those of gauges and log lines.
 
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
 use ottla_sim_world::disk::faults::Fault as DiskFault;
 use ottla_sim_world::net::link::Link;
 use ottla_sim_world::prng::{Prng, Subsystem};

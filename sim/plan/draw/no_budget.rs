@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use ottla_base::types::cold::ColdSort;
-use ottla_config::config::store::TIERED;
+use ottla_config::values::store::TIERED;
 use ottla_sim_world::disk::damage::{FileDamage, FileKind};
 use ottla_sim_world::net::link::Link;
 use ottla_sim_world::prng::{Prng, Subsystem};

@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use ottla_config::config::broker::BROKER_OPTIONS;
-use ottla_config::config::builder::ConfigBuilder;
-use ottla_config::config::layers::Origin;
-use ottla_config::config::option::{Kind, Opt, Range};
+use ottla_config::layers::Origin;
+use ottla_config::option::{Kind, Opt, Range};
+use ottla_config::sources::builder::ConfigBuilder;
+use ottla_config::tables::broker::BROKER_OPTIONS;
 use ottla_sim_world::prng::Prng;
 
 use super::limits;

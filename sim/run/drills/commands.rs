@@ -16,7 +16,7 @@ use ottla_admin::users::{self, Password};
 use ottla_admin::{Admin, Error};
 use ottla_base::types::Offset;
 use ottla_base::types::cold::ColdCollect;
-use ottla_client::client::offsets::Position;
+use ottla_client::offsets::Position;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::end_txn_request::EndTxnRequest;
 use ottla_security::sasl::scram::{Hash, ITERATIONS};

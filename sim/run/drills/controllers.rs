@@ -1,7 +1,7 @@
 //! Drills at the listener of the controllers: requests of nodes that are behind, or wrongly configured.
 
 use ottla_base::types::{DirectoryId, Uuid};
-use ottla_client::client::envelope::Caller;
+use ottla_client::envelope::Caller;
 use ottla_protocol::error::ErrorCode::{
     DuplicateBrokerRegistration, DuplicateVoter, FencedLeaderEpoch, InconsistentClusterId,
     InvalidRegistration, InvalidRequest, InvalidUpdateVersion, InvalidVoterKey, NotController,

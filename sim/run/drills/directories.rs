@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use ottla_base::types::{Offset, ProducerId};
-use ottla_client::client::fetch::{FetchOptions, LATEST};
+use ottla_client::fetch::{FetchOptions, LATEST};
 use ottla_protocol::error::ErrorCode;
 use ottla_sim_check::state::image::{segment_path, segments};
 use ottla_sim_check::state::log_dir;

@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use ottla_base::types::Offset;
-use ottla_client::client::fetch::{EARLIEST, LATEST};
+use ottla_client::fetch::{EARLIEST, LATEST};
 use ottla_metadata::image::ConfigResource;
 use ottla_protocol::messages::describe_log_dirs_request::DescribeLogDirsRequest;
 use ottla_protocol::records::build::Producer;

@@ -4,8 +4,8 @@
 
 use bytes::Bytes;
 use ottla_base::types::Offset;
-use ottla_client::client::fetch::{EARLIEST, FetchOptions, FetchTarget, LATEST};
-use ottla_client::client::fetch_session::request_without_session;
+use ottla_client::fetch::{EARLIEST, FetchOptions, FetchTarget, LATEST};
+use ottla_client::fetch_session::request_without_session;
 use ottla_protocol::error::ErrorCode::{self, InvalidProducerEpoch, OutOfOrderSequenceNumber};
 use ottla_protocol::messages::describe_producers_request::{
     DescribeProducersRequest, TopicRequest,

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use ottla_base::types::{LeaderEpoch, Offset};
-use ottla_client::client::fetch::{FetchOptions, FetchTarget, LATEST};
-use ottla_client::client::fetch_session::request_without_session;
+use ottla_client::fetch::{FetchOptions, FetchTarget, LATEST};
+use ottla_client::fetch_session::request_without_session;
 use ottla_metadata::topic::LeaderRecoveryState;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::describe_log_dirs_request::DescribeLogDirsRequest;

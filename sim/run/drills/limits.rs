@@ -6,10 +6,10 @@ use ottla_base::env::Env;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::env::net::{Conn, Net};
 use ottla_base::types::Offset;
-use ottla_client::client::ClientOptions;
-use ottla_client::client::connection::Connection;
-use ottla_client::client::fetch::{FetchOptions, FetchTarget};
-use ottla_client::client::fetch_session::request_without_session;
+use ottla_client::ClientOptions;
+use ottla_client::connection::Connection;
+use ottla_client::fetch::{FetchOptions, FetchTarget};
+use ottla_client::fetch_session::request_without_session;
 use ottla_metadata::image::ConfigResource;
 use ottla_protocol::error::ErrorCode::{
     FetchSessionIdNotFound, FetchSessionTopicIdError, TopicDeletionDisabled,

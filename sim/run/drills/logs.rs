@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use ottla_base::types::{Offset, ProducerId};
-use ottla_client::client::fetch::{EARLIEST, FetchOptions, LATEST};
+use ottla_client::fetch::{EARLIEST, FetchOptions, LATEST};
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::create_topics_request::CreatableTopic;
 use ottla_protocol::messages::delete_records_request::{

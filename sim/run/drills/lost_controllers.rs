@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ottla_base::types::cold::ColdSort;
-use ottla_config::config::schemas;
+use ottla_config::values::schemas;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
 use ottla_protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use ottla_base::types::Offset;
-use ottla_client::client::fetch::LATEST;
+use ottla_client::fetch::LATEST;
 use ottla_sim_check::state::image::segment_path;
 use ottla_sim_check::state::log_dir;
 use ottla_sim_plan::{DATA_DIR, SECOND_DIR};

@@ -5,7 +5,7 @@ use std::path::Path;
 use ottla_base::env::Env;
 use ottla_base::env::net::{Conn, Net};
 use ottla_base::types::Offset;
-use ottla_client::client::fetch::{EARLIEST, LATEST};
+use ottla_client::fetch::{EARLIEST, LATEST};
 use ottla_protocol::error::ErrorCode;
 use ottla_sim_plan::{DATA_DIR, SECOND_DIR};
 use ottla_sim_workload::BROKER_PORT;

@@ -2,7 +2,7 @@
 
 use ottla_base::env::erased::DynEnv;
 use ottla_base::types::TopicId;
-use ottla_client::client::{Client, check_error_code};
+use ottla_client::{Client, check_error_code};
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::delete_groups_request::DeleteGroupsRequest;
 use ottla_protocol::messages::share_group_describe_request::ShareGroupDescribeRequest;

@@ -14,7 +14,7 @@ use ottla_admin::reassignment::{self, Plan, Report, removal};
 use ottla_admin::{Admin, Error};
 use ottla_base::types::NodeId;
 use ottla_base::types::cold::ColdCollect;
-use ottla_client::client::fetch::LATEST;
+use ottla_client::fetch::LATEST;
 use ottla_metadata::image::ConfigResource;
 use ottla_protocol::error::ErrorCode;
 use ottla_sim_check::state::log_dir;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
-use ottla_client::client::{Client, ClientOptions};
+use ottla_client::{Client, ClientOptions};
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::wire::Request;
 use ottla_sim_plan::CONTROLLER_PORT;

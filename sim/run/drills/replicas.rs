@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use ottla_base::types::Offset;
 use ottla_base::types::cold::ColdCollect;
-use ottla_client::client::fetch::{EARLIEST, LATEST};
+use ottla_client::fetch::{EARLIEST, LATEST};
 use ottla_metadata::image::ConfigResource;
 use ottla_metadata::topic::LeaderRecoveryState;
 use ottla_protocol::error::ErrorCode;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ottla_base::env::erased::DynEnv;
-use ottla_client::client::store::{PointOutcome, backup_now};
-use ottla_config::config::store::TIERED;
+use ottla_client::store::{PointOutcome, backup_now};
+use ottla_config::values::store::TIERED;
 use ottla_protocol::error::ErrorCode::{
     InvalidProducerEpoch, InvalidProducerIdMapping, ProducerFenced,
 };

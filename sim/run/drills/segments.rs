@@ -4,7 +4,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use ottla_base::types::Offset;
-use ottla_client::client::fetch::LATEST;
+use ottla_client::fetch::LATEST;
 use ottla_controller::quorum::snapshot::SnapshotId;
 use ottla_metadata::image::ConfigResource;
 use ottla_protocol::error::ErrorCode;

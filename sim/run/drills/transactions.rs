@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use ottla_base::types::{Offset, ProducerId, TopicId};
-use ottla_client::client::fetch::FetchOptions;
+use ottla_client::fetch::FetchOptions;
 use ottla_metadata::image::ConfigResource;
 use ottla_protocol::error::ErrorCode::{
     self, InvalidGroupId, InvalidProducerIdMapping, InvalidRegularExpression, InvalidRequest,

@@ -7,13 +7,11 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::types::{NodeId, Offset, ProducerId};
-use ottla_client::client::aborted::AbortedTransactions;
-use ottla_client::client::fetch::{
-    EARLIEST, FetchOptions, FetchTarget, LATEST, fetched_partitions,
-};
-use ottla_client::client::fetch_session::request_without_session;
-use ottla_client::client::group::Committer;
-use ottla_client::client::{CallError, Client, ClientOptions, Topic, check_error_code};
+use ottla_client::aborted::AbortedTransactions;
+use ottla_client::fetch::{EARLIEST, FetchOptions, FetchTarget, LATEST, fetched_partitions};
+use ottla_client::fetch_session::request_without_session;
+use ottla_client::group::Committer;
+use ottla_client::{CallError, Client, ClientOptions, Topic, check_error_code};
 use ottla_protocol::messages::create_topics_request::{
     CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };

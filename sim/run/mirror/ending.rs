@@ -20,7 +20,7 @@ use ottla_admin::{Admin, check, only};
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
-use ottla_client::client::group::share_offsets::describe_request;
+use ottla_client::group::share_offsets::describe_request;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::offset_fetch_request::{OffsetFetchRequest, OffsetFetchRequestGroup};
 use ottla_protocol::wire::Text;

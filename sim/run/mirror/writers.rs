@@ -14,7 +14,7 @@ use ottla_admin::{Admin, Error, check, only};
 use ottla_base::env::Env;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::types::{Offset, ProducerId};
-use ottla_client::client::group::share_offsets::alter_request;
+use ottla_client::group::share_offsets::alter_request;
 use ottla_protocol::api::ApiKey;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::add_offsets_to_txn_request::AddOffsetsToTxnRequest;

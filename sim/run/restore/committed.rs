@@ -11,13 +11,11 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::types::{NodeId, Offset, TopicIdPartition};
-use ottla_client::client::aborted::AbortedTransactions;
-use ottla_client::client::consumer::READ_COMMITTED;
-use ottla_client::client::fetch::{
-    EARLIEST, FetchOptions, FetchTarget, LATEST, fetched_partitions,
-};
-use ottla_client::client::fetch_session::request_without_session;
-use ottla_client::client::{CallError, Client, ClientOptions, Topic};
+use ottla_client::aborted::AbortedTransactions;
+use ottla_client::consumer::READ_COMMITTED;
+use ottla_client::fetch::{EARLIEST, FetchOptions, FetchTarget, LATEST, fetched_partitions};
+use ottla_client::fetch_session::request_without_session;
+use ottla_client::{CallError, Client, ClientOptions, Topic};
 use ottla_protocol::records::record::Headers;
 use ottla_sim_invariants::Violation;
 use ottla_sim_world::world::client_program;

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use ottla_base::types::{Offset, TopicId};
 use ottla_metadata::image::MetadataImage;
-use ottla_server::server::restore::topic_copy::TopicCopy;
+use ottla_server::restore::topic_copy::TopicCopy;
 use ottla_sim_check::objects::Key;
 use ottla_sim_invariants::Violation;
 use ottla_sim_plan::Plan;

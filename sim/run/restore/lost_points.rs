@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ottla_server::server::restore::choice::{Points, Reporter, Selector, Wanted};
+use ottla_server::restore::choice::{Points, Reporter, Selector, Wanted};
 use ottla_sim_check::objects::format::Catalog;
 use ottla_sim_check::objects::{Key, StoreReader};
 use ottla_sim_invariants::Violation;

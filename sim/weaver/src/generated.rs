@@ -22,12 +22,12 @@ const AREAS: [(&str, &[&str]); 5] = [
     (
         "controller",
         &[
-            "controller/controller/alter_partition",
-            "controller/controller/broker_heartbeat",
-            "controller/controller/brokers",
-            "controller/controller/elect",
-            "controller/controller/partition_change",
-            "controller/controller/sessions",
+            "controller/alter_partition",
+            "controller/broker_heartbeat",
+            "controller/brokers",
+            "controller/elect",
+            "controller/partition_change",
+            "controller/sessions",
         ],
     ),
     (
@@ -37,7 +37,7 @@ const AREAS: [(&str, &[&str]); 5] = [
             "storage/partition/leader",
             "storage/partition/follower",
             "storage/partition/isr.rs",
-            "storage/storage/truncate.rs",
+            "storage/replicas/truncate.rs",
             "storage/log/truncate",
             "storage/log/epochs",
             "broker/replication/isr",

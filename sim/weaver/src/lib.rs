@@ -1,6 +1,6 @@
 //! Weaves planted bugs and generated changes into a copy of the repository, and builds that copy.
 //!
-//! It knows the broker only as text, so it runs before the broker is compiled. See `sim/mutants/README.md`.
+//! It knows the broker only as text, so it runs before the broker is compiled. See `sim/data/mutants/README.md`.
 
 mod compiler;
 pub mod generated;

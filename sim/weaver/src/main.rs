@@ -1,4 +1,4 @@
-//! `cargo weave`: see `sim/mutants/README.md`.
+//! `cargo weave`: see `sim/data/mutants/README.md`.
 
 use std::process::ExitCode;
 

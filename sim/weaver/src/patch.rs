@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use crate::at_path;
 
 /// Below the repository.
-pub const PATCHES_DIR: &str = "sim/mutants";
+pub const PATCHES_DIR: &str = "sim/data/mutants";
 
 #[derive(Hash)]
 pub struct Patch {

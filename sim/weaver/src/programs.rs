@@ -11,16 +11,13 @@ use crate::planted::Bugs;
 use crate::workshop::{BROKER, Goal, SIMULATOR, Workshop, install, write};
 
 /// What the programs are made of, beside the patches. Plans and the corpus are read at run time.
-const INPUTS: [&str; 9] = [
+const INPUTS: [&str; 6] = [
     ".cargo",
     "Cargo.lock",
     "Cargo.toml",
     "src",
     "sim",
-    ":(exclude)sim/corpus",
-    ":(exclude)sim/fields.*",
-    ":(exclude)sim/findings.txt",
-    ":(exclude)sim/mutants",
+    ":(exclude)sim/data",
 ];
 
 /// Weaves all planted bugs, and builds both programs. If that fails, no outdated program is left.

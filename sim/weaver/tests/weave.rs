@@ -70,7 +70,7 @@ impl Repository {
     }
 
     fn plant(&self, name: &str, line: &str) {
-        self.write(&format!("sim/mutants/{name}.patch"), &patch(line));
+        self.write(&format!("sim/data/mutants/{name}.patch"), &patch(line));
     }
 
     fn workshop(&self) -> Workshop {
@@ -129,7 +129,7 @@ fn one_switch_turns_on_a_bug_in_several_crates() {
     let repository = Repository::new("crates");
     let in_root = patch(&ANSWER.replace('1', "10 + ottla_base::answer()"));
     let in_base = patch(&ANSWER.replace('1', "5")).replace("src/answer.rs", "src/base/lib.rs");
-    repository.write("sim/mutants/both.patch", &(in_root + &in_base));
+    repository.write("sim/data/mutants/both.patch", &(in_root + &in_base));
     repository.weave(&[]).unwrap();
 
     let numbers = numbers(&repository.workshop().patches().unwrap());
@@ -181,10 +181,10 @@ fn a_change_of_the_source_or_of_a_patch_outdates_the_programs() {
     assert!(!repository.is_current());
     repository.weave(&[]).unwrap();
 
-    repository.write("sim/mutants/plans/two.json", "{}");
+    repository.write("sim/data/mutants/plans/two.json", "{}");
     assert!(repository.is_current());
 
-    for path in ["src/answer.rs", "sim/src/main.rs", "sim/mutants/two.patch", "Cargo.toml"] {
+    for path in ["src/answer.rs", "sim/src/main.rs", "sim/data/mutants/two.patch", "Cargo.toml"] {
         let original = fs::read(repository.root.join(path)).unwrap();
         repository.write(path, "other");
         assert!(!repository.is_current(), "{path}");
@@ -198,7 +198,7 @@ fn a_change_of_the_source_or_of_a_patch_outdates_the_programs() {
 fn each_patch_that_cannot_be_woven_is_named() {
     let repository = Repository::new("unweavable");
     repository.plant("signature", &ANSWER.replace("u8", "u16"));
-    repository.write("sim/mutants/old.patch", &patch("").replace("u8", "u16"));
+    repository.write("sim/data/mutants/old.patch", &patch("").replace("u8", "u16"));
 
     let error = repository.weave(&[]).unwrap_err();
     assert!(error.contains("signature.patch cannot be woven: it changes src/answer.rs"), "{error}");
@@ -214,7 +214,7 @@ fn a_patch_that_the_compiler_refuses_is_named_and_leaves_no_old_program() {
 
     for arguments in [&["--check"][..], &[]] {
         let error = repository.weave(arguments).unwrap_err();
-        assert!(error.contains("the compiler refuses sim/mutants/mistyped.patch"), "{error}");
+        assert!(error.contains("the compiler refuses sim/data/mutants/mistyped.patch"), "{error}");
         assert!(error.contains("mismatched types") && !error.contains("two.patch"), "{error}");
     }
     assert!(!repository.workshop().bin().exists());

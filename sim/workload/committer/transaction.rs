@@ -1,7 +1,7 @@
 //! The committer's transactions. Each has an epoch of its own, so a late request of an earlier one is fenced.
 
 use ottla_base::env::Env;
-use ottla_client::client::Topic;
+use ottla_client::Topic;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::add_offsets_to_txn_request::AddOffsetsToTxnRequest;
 use ottla_protocol::messages::end_txn_request::EndTxnRequest;

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use ottla_base::env::Env;
 use ottla_base::types::cold::ColdCollect;
-use ottla_client::client::CallError;
-use ottla_client::client::group::Assignment;
-use ottla_client::client::group::assignor::{
+use ottla_client::CallError;
+use ottla_client::group::Assignment;
+use ottla_client::group::assignor::{
     RANGE, Subscriber, assign_ranges, decode_assignment, decode_subscription, encode_assignment,
     encode_subscription,
 };

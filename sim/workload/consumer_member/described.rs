@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ottla_base::env::Env;
 use ottla_base::types::TopicIdPartition;
 use ottla_base::types::cold::ColdCollect;
-use ottla_client::client::{CallError, check_error_code};
+use ottla_client::{CallError, check_error_code};
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::consumer_group_describe_request::ConsumerGroupDescribeRequest;
 use ottla_protocol::messages::consumer_group_describe_response::DescribedGroup;

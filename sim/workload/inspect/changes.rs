@@ -3,8 +3,8 @@
 use ottla_base::env::Env;
 use ottla_base::types::{DirectoryId, NodeId};
 use ottla_broker::api::table::Api;
-use ottla_config::config::listener::ListenerRole;
-use ottla_controller::controller::features::{FEATURES, KRAFT_VERSION};
+use ottla_config::values::listener::ListenerRole;
+use ottla_controller::features::{FEATURES, KRAFT_VERSION};
 use ottla_protocol::api::ApiKey;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::add_raft_voter_request::{AddRaftVoterRequest, Listener};

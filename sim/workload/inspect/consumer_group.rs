@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_client::client::CallError;
+use ottla_client::CallError;
 use ottla_protocol::api::ApiKey;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::consumer_group_describe_request::ConsumerGroupDescribeRequest;

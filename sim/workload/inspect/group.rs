@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use ottla_base::env::Env;
 use ottla_base::types::{NodeId, TopicId};
-use ottla_client::client::CallError;
+use ottla_client::CallError;
 use ottla_protocol::api::ApiKey;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::delete_groups_request::DeleteGroupsRequest;

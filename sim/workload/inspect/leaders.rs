@@ -8,7 +8,7 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::cold::{ColdFromIter, ColdSort};
 use ottla_base::types::{NodeId, TopicId};
-use ottla_client::client::CallError;
+use ottla_client::CallError;
 use ottla_protocol::api::ApiKey;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::create_partitions_request::{

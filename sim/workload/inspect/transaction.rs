@@ -5,7 +5,7 @@ use std::time::Duration;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::NodeId;
-use ottla_client::client::CallError;
+use ottla_client::CallError;
 use ottla_protocol::api::ApiKey;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::add_offsets_to_txn_request::AddOffsetsToTxnRequest;

@@ -5,10 +5,10 @@ use std::time::Duration;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
-use ottla_client::client::producer::{Producer, ProducerOptions};
-use ottla_client::client::queue::letters::DeadLetters;
-use ottla_client::client::{CallError, Client, check_error_code};
-use ottla_config::config::store::TIERED;
+use ottla_client::producer::{Producer, ProducerOptions};
+use ottla_client::queue::letters::DeadLetters;
+use ottla_client::{CallError, Client, check_error_code};
+use ottla_config::values::store::TIERED;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::alter_client_quotas_request::{
     AlterClientQuotasRequest, EntityData, EntryData, OpData,

@@ -8,11 +8,11 @@ use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::types::Offset;
 use ottla_base::types::cold::ColdCollect;
-use ottla_client::client::CallError;
-use ottla_client::client::consumer::{ConsumedRecord, Consumer};
-use ottla_client::client::group::member::GroupConsumer;
-use ottla_client::client::offsets::{PartitionOffsets, Position};
-use ottla_client::client::share::{Acknowledge, ShareConsumer};
+use ottla_client::CallError;
+use ottla_client::consumer::{ConsumedRecord, Consumer};
+use ottla_client::group::member::GroupConsumer;
+use ottla_client::offsets::{PartitionOffsets, Position};
+use ottla_client::share::{Acknowledge, ShareConsumer};
 use ottla_sim_invariants::Invariant::{HealthyWorkDone, LibraryReadsAll};
 use ottla_sim_plan::library::{PARTITIONS, ReaderKind, ReaderPlan, SHARE_GROUPS, TOPIC};
 

@@ -12,7 +12,7 @@ use ottla_admin::{Admin, Error};
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::NodeId;
-use ottla_config::config::replicas::MIN_ISR;
+use ottla_config::values::replicas::MIN_ISR;
 use ottla_metadata::image::MetadataImage;
 use ottla_sim_invariants::Invariant::DescriptionsMatchCluster;
 use ottla_sim_world::world::id_of;

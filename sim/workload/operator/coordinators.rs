@@ -8,7 +8,7 @@ use ottla_admin::groups::description::{self, Group};
 use ottla_admin::groups::{self, Kind, progress, reset};
 use ottla_admin::{Error, check, only};
 use ottla_base::types::Offset;
-use ottla_client::client::offsets::Position;
+use ottla_client::offsets::Position;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
 use ottla_protocol::wire::Text;

@@ -5,9 +5,9 @@ use std::future::ready;
 use ottla_admin::Error;
 use ottla_admin::schemas::{self, Deletion, Entry, Registry, migration};
 use ottla_base::env::erased::Boxed;
-use ottla_config::config::schemas::{OWNER, TOPIC};
-use ottla_schema::schema::content::Content;
-use ottla_schema::schema::rest::{self, Call, Reply};
+use ottla_config::values::schemas::{OWNER, TOPIC};
+use ottla_schema::content::Content;
+use ottla_schema::rest::{self, Call, Reply};
 use serde_json::json;
 
 use super::{Case, Proof, ensure_topic};

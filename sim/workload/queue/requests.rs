@@ -2,7 +2,7 @@
 
 use ottla_base::env::Env;
 use ottla_base::types::cold::ColdSort;
-use ottla_client::client::{CallError, Client};
+use ottla_client::{CallError, Client};
 use ottla_metadata::image::ConfigResource;
 use ottla_protocol::messages::{
     alter_share_group_offsets_request as alter, delete_share_group_offsets_request as delete,

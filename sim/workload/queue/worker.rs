@@ -8,7 +8,7 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{Instant, NodeId};
-use ottla_client::client::{CallError, Client, ClientOptions, Topic, check_error_code};
+use ottla_client::{CallError, Client, ClientOptions, Topic, check_error_code};
 use ottla_coordinator::delivery::acknowledgement::Acknowledgement;
 use ottla_protocol::api::ApiKey;
 use ottla_protocol::error::ErrorCode;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::{NodeId, ProducerId};
-use ottla_client::client::{CallError, Client, Topic, check_error_code};
+use ottla_client::{CallError, Client, Topic, check_error_code};
 use ottla_protocol::messages::end_txn_request::EndTxnRequest;
 use ottla_protocol::messages::find_coordinator_request::FindCoordinatorRequest;
 use ottla_protocol::messages::init_producer_id_request::InitProducerIdRequest;

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_client::client::group::Committer;
-use ottla_client::client::group::assignor::{RANGE, encode_subscription};
-use ottla_client::client::{CallError, Topic, check_error_code};
+use ottla_client::group::Committer;
+use ottla_client::group::assignor::{RANGE, encode_subscription};
+use ottla_client::{CallError, Topic, check_error_code};
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
 use ottla_protocol::messages::heartbeat_request::HeartbeatRequest;

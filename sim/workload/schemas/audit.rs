@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use ottla_base::env::Env;
 use ottla_base::types::Offset;
-use ottla_config::config::schemas::TOPIC;
+use ottla_config::values::schemas::TOPIC;
 use ottla_coordinator::schemas::Registry;
 use ottla_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
 use ottla_protocol::records::batch::Batch;
-use ottla_schema::schema::rest::Call;
+use ottla_schema::rest::Call;
 use ottla_sim_invariants::Invariant;
 use ottla_sim_invariants::cases::Rule;
 use serde_json::Value;

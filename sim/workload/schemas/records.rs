@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ottla_base::env::Env;
-use ottla_client::client::{CallError, check_error_code};
+use ottla_client::{CallError, check_error_code};
 use ottla_protocol::error::ErrorCode;
 use ottla_sim_invariants::Invariant;
 use ottla_sim_invariants::cases::Rule;

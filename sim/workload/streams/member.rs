@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ottla_base::env::Env;
 use ottla_base::types::NodeId;
-use ottla_client::client::{CallError, Client, ClientOptions, check_error_code};
+use ottla_client::{CallError, Client, ClientOptions, check_error_code};
 use ottla_coordinator::group::streams::task::{Role, Task, TaskSet, by_role, task_set};
 use ottla_protocol::api::ApiKey;
 use ottla_protocol::error::ErrorCode;

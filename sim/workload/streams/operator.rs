@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_client::client::{CallError, Client, check_error_code};
+use ottla_client::{CallError, Client, check_error_code};
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::streams_group_describe_request::StreamsGroupDescribeRequest;
 use ottla_protocol::messages::streams_group_describe_response::{

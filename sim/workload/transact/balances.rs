@@ -6,13 +6,11 @@
 use bytes::Bytes;
 use ottla_base::env::Env;
 use ottla_base::types::Offset;
-use ottla_client::client::aborted::AbortedTransactions;
-use ottla_client::client::consumer::READ_COMMITTED;
-use ottla_client::client::fetch::{
-    EARLIEST, FetchOptions, FetchTarget, LATEST, fetched_partitions,
-};
-use ottla_client::client::fetch_session::request_without_session;
-use ottla_client::client::{CallError, Client};
+use ottla_client::aborted::AbortedTransactions;
+use ottla_client::consumer::READ_COMMITTED;
+use ottla_client::fetch::{EARLIEST, FetchOptions, FetchTarget, LATEST, fetched_partitions};
+use ottla_client::fetch_session::request_without_session;
+use ottla_client::{CallError, Client};
 use ottla_protocol::records::build::NewRecord;
 use ottla_protocol::records::record::Header;
 use ottla_sim_invariants::Invariant;

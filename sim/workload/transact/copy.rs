@@ -7,9 +7,9 @@ use std::sync::atomic::Ordering;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::cold::ColdCollect;
-use ottla_client::client::CallError;
-use ottla_client::client::fetch::LATEST;
-use ottla_client::client::group::Committer;
+use ottla_client::CallError;
+use ottla_client::fetch::LATEST;
+use ottla_client::group::Committer;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::offset_fetch_request::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics,

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use ottla_base::env::Env;
 use ottla_base::types::cold::ColdCollect;
-use ottla_client::client::group::Committer;
-use ottla_client::client::group::assignor::{
+use ottla_client::group::Committer;
+use ottla_client::group::assignor::{
     RANGE, decode_assignment, encode_assignment, encode_subscription,
 };
 use ottla_protocol::error::ErrorCode;

@@ -13,8 +13,8 @@ use ottla_base::env::clock::Clock;
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{LeaderEpoch, NodeId, ProducerId};
 use ottla_broker::api::table::APIS;
-use ottla_client::client::group::Committer;
-use ottla_client::client::{CallError, Client, ClientOptions};
+use ottla_client::group::Committer;
+use ottla_client::{CallError, Client, ClientOptions};
 use ottla_protocol::api::ApiKey;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::add_offsets_to_txn_request::AddOffsetsToTxnRequest;
@@ -578,7 +578,7 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
         };
         let found = self.client.call(None, &request).await?;
         let found = found.coordinators.first().ok_or(CallError::IncompleteResponse)?;
-        ottla_client::client::check_error_code(found.error_code)?;
+        ottla_client::check_error_code(found.error_code)?;
         let node = NodeId(found.node_id);
         if key_type == 1 {
             self.coordinator = Some(node);

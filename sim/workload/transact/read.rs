@@ -8,11 +8,11 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{Offset, TopicIdPartition};
-use ottla_client::client::aborted::AbortedTransactions;
-use ottla_client::client::consumer::READ_COMMITTED;
-use ottla_client::client::fetch::{FetchOptions, FetchTarget, LATEST, fetched_partitions};
-use ottla_client::client::fetch_session::request_without_session;
-use ottla_client::client::{CallError, Client, Topic};
+use ottla_client::aborted::AbortedTransactions;
+use ottla_client::consumer::READ_COMMITTED;
+use ottla_client::fetch::{FetchOptions, FetchTarget, LATEST, fetched_partitions};
+use ottla_client::fetch_session::request_without_session;
+use ottla_client::{CallError, Client, Topic};
 use ottla_protocol::records::batch::Batch;
 use ottla_sim_invariants::Invariant;
 use ottla_sim_world::history::HistoryEvent;
@@ -108,7 +108,7 @@ impl<'a> TopicReader<'a> {
             request.isolation_level = READ_COMMITTED;
         }
         let answer = client.call(*leader, &request).await?;
-        ottla_client::client::check_error_code(answer.error_code)?;
+        ottla_client::check_error_code(answer.error_code)?;
         let fetched = fetched_partitions(answer, &wanted).pop();
         let fetched = fetched.ok_or(CallError::IncompleteResponse)?.fetched;
         let fetched = fetched.map_err(|code| CallError::ErrorResponse { code })?;

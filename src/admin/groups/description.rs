@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use ottla_client::client::group::assignor::decode_assignment;
-use ottla_client::client::group::tasks::Inputs;
+use ottla_client::group::assignor::decode_assignment;
+use ottla_client::group::tasks::Inputs;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::consumer_group_describe_request::ConsumerGroupDescribeRequest;
 use ottla_protocol::messages::describe_groups_request::DescribeGroupsRequest;

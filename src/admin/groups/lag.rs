@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ottla_base::env::erased::Boxed;
 use ottla_base::types::cold::ColdSort;
-use ottla_client::client::fetch::{EARLIEST, LATEST};
+use ottla_client::fetch::{EARLIEST, LATEST};
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::metadata_response::MetadataResponseTopic;
 use ottla_protocol::wire::Text;

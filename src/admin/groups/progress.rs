@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ottla_client::client::group::share_offsets::{alter_request, describe_request, read_offsets};
+use ottla_client::group::share_offsets::{alter_request, describe_request, read_offsets};
 use ottla_protocol::messages::offset_commit_request::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };

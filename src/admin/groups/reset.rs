@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use ottla_base::types::cold::ColdCollect;
-use ottla_client::client::fetch::LATEST;
-use ottla_client::client::offsets::Position;
+use ottla_client::fetch::LATEST;
+use ottla_client::offsets::Position;
 use ottla_protocol::error::ErrorCode;
 use serde::Serialize;
 

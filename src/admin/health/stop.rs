@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ottla_config::config::replicas::MIN_ISR;
+use ottla_config::values::replicas::MIN_ISR;
 use ottla_protocol::messages::describe_cluster_request::DescribeClusterRequest;
 
 use super::trouble::{Kind, Replication, Report, Trouble};

@@ -1,6 +1,6 @@
 //! Creates the copies of new topics and partitions, with the options of their source.
 
-use ottla_config::config::mirror::{MirrorSource, SOURCE};
+use ottla_config::values::mirror::{MirrorSource, SOURCE};
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::create_partitions_request::{
     CreatePartitionsRequest, CreatePartitionsTopic,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ottla_config::config::mirror::SOURCE;
+use ottla_config::values::mirror::SOURCE;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::describe_configs_request::DescribeConfigsRequest;
 use ottla_protocol::messages::describe_configs_response::DescribeConfigsResult;

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use ottla_client::client::CallError;
-use ottla_client::client::group::share_offsets::{alter_request, describe_request};
+use ottla_client::CallError;
+use ottla_client::group::share_offsets::{alter_request, describe_request};
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::describe_share_group_offsets_response::DescribeShareGroupOffsetsResponseGroup;
 use ottla_protocol::messages::offset_commit_request::{

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use ottla_base::types::TopicId;
-use ottla_client::client::read_topic;
-use ottla_config::config::mirror::{MirrorSource, SOURCE};
-use ottla_config::config::schemas;
+use ottla_client::read_topic;
+use ottla_config::values::mirror::{MirrorSource, SOURCE};
+use ottla_config::values::schemas;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::metadata_response::MetadataResponseTopic;
 use ottla_protocol::wire::Text;

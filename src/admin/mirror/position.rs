@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ottla_client::client::fetch::{EARLIEST, LATEST};
-use ottla_client::client::offsets::Isolation;
+use ottla_client::fetch::{EARLIEST, LATEST};
+use ottla_client::offsets::Isolation;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::fetch_response::PartitionData;
 use ottla_protocol::mirror::is_filler;

@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use ottla_base::env::erased::Boxed;
 use ottla_base::types::TopicId;
-use ottla_client::client::CallError;
-use ottla_client::client::offsets::Isolation;
+use ottla_client::CallError;
+use ottla_client::offsets::Isolation;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,

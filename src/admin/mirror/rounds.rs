@@ -13,8 +13,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ottla_client::client::fetch::LATEST;
-use ottla_client::client::offsets::Isolation;
+use ottla_client::fetch::LATEST;
+use ottla_client::offsets::Isolation;
 use ottla_protocol::error::ErrorCode;
 
 use super::following::SourceOptions;

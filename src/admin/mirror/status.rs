@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ottla_client::client::fetch::LATEST;
-use ottla_client::client::offsets::Isolation;
+use ottla_client::fetch::LATEST;
+use ottla_client::offsets::Isolation;
 use ottla_protocol::error::ErrorCode;
 use serde::Serialize;
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use ottla_config::config::alter::ResourceType;
-use ottla_config::config::durability;
-use ottla_config::config::mirror::SOURCE;
-use ottla_config::config::option::split_list;
-use ottla_config::config::substitute::Substitute;
+use ottla_config::checks::alter::ResourceType;
+use ottla_config::checks::durability;
+use ottla_config::checks::substitute::Substitute;
+use ottla_config::option::split_list;
+use ottla_config::values::mirror::SOURCE;
 
 use super::layout::Options;
 use crate::options::{Changes, TopicOption};
@@ -167,7 +167,7 @@ fn has_value(described: &Described, name: &str, value: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use ottla_config::config::topic::TOPIC_OPTIONS;
+    use ottla_config::tables::topic::TOPIC_OPTIONS;
 
     use super::*;
     use crate::options::Source;

@@ -8,10 +8,10 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
-use ottla_client::client::CallError;
-use ottla_client::client::aborted::AbortedTransactions;
-use ottla_client::client::fetch::{EARLIEST, LATEST};
-use ottla_client::client::offsets::Isolation;
+use ottla_client::CallError;
+use ottla_client::aborted::AbortedTransactions;
+use ottla_client::fetch::{EARLIEST, LATEST};
+use ottla_client::offsets::Isolation;
 use ottla_protocol::records::batch::Batch;
 use serde::Serialize;
 

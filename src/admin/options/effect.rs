@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ottla_base::types::cold::ColdCollect;
-use ottla_config::config::mirror::SOURCE;
+use ottla_config::values::mirror::SOURCE;
 
 use super::{Changes, TopicOption};
 

@@ -1,6 +1,6 @@
 //! The first and the last step of removing a broker: its cordon, and the end of its registration.
 
-use ottla_config::config::cordon::CORDONED_LOG_DIRS;
+use ottla_config::values::cordon::CORDONED_LOG_DIRS;
 use ottla_protocol::messages::unregister_broker_request::UnregisterBrokerRequest;
 
 use super::Report;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use ottla_config::config::schemas::{OWNER, PINNED, TOPIC, initial_options};
-use ottla_schema::schema::model::quoted;
-use ottla_schema::schema::rest::{Call, Error, Method, code, escaped, members};
+use ottla_config::values::schemas::{OWNER, PINNED, TOPIC, initial_options};
+use ottla_schema::model::quoted;
+use ottla_schema::rest::{Call, Error, Method, code, escaped, members};
 use serde::Serialize;
 use serde_json::{Value, json};
 

@@ -1,8 +1,8 @@
 //! Schemas for people: the text of a version, how two differ, and whether a new one would be accepted.
 
-use ottla_schema::schema::content::{Content, Reference, Resolved};
-use ottla_schema::schema::model::{Form, Roles};
-use ottla_schema::schema::rest::{Call, Error, Method, code, escaped, members};
+use ottla_schema::content::{Content, Reference, Resolved};
+use ottla_schema::model::{Form, Roles};
+use ottla_schema::rest::{Call, Error, Method, code, escaped, members};
 use serde::Serialize;
 use serde_json::Value;
 use similar::{Algorithm, ChangeTag, capture_diff_slices};

@@ -10,8 +10,8 @@ use hyper::{Request, Uri};
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::Boxed;
-use ottla_client::client::web::Resource;
-use ottla_schema::schema::rest::{self, ACCEPTS_UNKNOWN, Call, Error, Reply, code};
+use ottla_client::web::Resource;
+use ottla_schema::rest::{self, ACCEPTS_UNKNOWN, Call, Error, Reply, code};
 use ottla_security::secret::Secret;
 use percent_encoding::percent_decode_str;
 

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ottla_base::types::ProducerId;
-use ottla_client::client::fetch::LATEST;
-use ottla_client::client::offsets::Isolation;
-use ottla_config::config::mirror::SOURCE;
+use ottla_client::fetch::LATEST;
+use ottla_client::offsets::Isolation;
+use ottla_config::values::mirror::SOURCE;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::describe_producers_request::{
     DescribeProducersRequest, TopicRequest,

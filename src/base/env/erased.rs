@@ -21,7 +21,7 @@ use self::net::{DynNet, DynWriter, downcast_writer};
 use super::counter::Counter;
 use super::store::{Store, StoreError, StoreOptions};
 use super::{Env, Task, kerberos, loggers, probe, usage};
-use crate::types::bound::{Bound, Branch};
+use crate::limits::bound::{Bound, Branch};
 
 pub mod clock;
 pub mod disk;

@@ -9,7 +9,7 @@ use std::marker::PhantomData;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Mutex, MutexGuard};
 
-use crate::types::work_count::WorkCount;
+use crate::limits::work_count::WorkCount;
 
 thread_local! {
     static OPEN_SECTIONS: Cell<u32> = const { Cell::new(0) };

@@ -5,7 +5,7 @@
 //! The leader of the quorum decides. A broker sends the request on to it.
 
 use ottla_base::types::NodeId;
-use ottla_config::config::listener::ListenerRole;
+use ottla_config::values::listener::ListenerRole;
 use ottla_controller::quorum::voters::VoterEndpoint;
 use ottla_protocol::messages::add_raft_voter_request::AddRaftVoterRequest;
 use ottla_protocol::messages::add_raft_voter_response::AddRaftVoterResponse;

@@ -4,9 +4,9 @@
 
 use ottla_base::env::Env;
 use ottla_base::types::NodeId;
-use ottla_config::config::cordon::{self, CORDONED_LOG_DIRS};
-use ottla_config::config::tls::is_tls_key;
-use ottla_controller::controller::request::ControllerRequest;
+use ottla_config::tables::tls::is_tls_key;
+use ottla_config::values::cordon::{self, CORDONED_LOG_DIRS};
+use ottla_controller::request::ControllerRequest;
 use ottla_metadata::authorizer::refusal_message;
 use ottla_metadata::image::ConfigResource;
 use ottla_protocol::error::ErrorCode;

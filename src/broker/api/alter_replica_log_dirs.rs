@@ -10,7 +10,7 @@ use ottla_protocol::messages::alter_replica_log_dirs_response::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult, AlterReplicaLogDirsResponse,
 };
 use ottla_protocol::wire::Text;
-use ottla_storage::storage::NotHosted;
+use ottla_storage::replicas::NotHosted;
 
 use crate::api::RequestContext;
 use crate::to_code::ToCode;

@@ -7,7 +7,7 @@
 //!
 //! A request of an unknown version is answered in version 0, with the versions of this API (KIP-511).
 
-use ottla_controller::controller::features::{FEATURES, KRAFT_VERSION};
+use ottla_controller::features::{FEATURES, KRAFT_VERSION};
 use ottla_metadata::image::MetadataImage;
 use ottla_protocol::api::ApiKey;
 use ottla_protocol::error::ErrorCode;

@@ -13,8 +13,8 @@ use ottla_security::acl::{Operation, ResourceType};
 
 use super::private_table::PrivateCall;
 use super::{RequestContext, Stage};
-use crate::broker::Broker;
-use crate::broker::clients::activity::Refusal;
+use crate::Broker;
+use crate::clients::activity::Refusal;
 use crate::peers::turns::Turns;
 
 /// The error that a response has for a topic, or for one of its partitions.

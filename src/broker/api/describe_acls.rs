@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use ottla_controller::controller::acls::{no_authorizer, unknown_filter};
-use ottla_controller::controller::api_error::ApiError;
+use ottla_controller::acls::{no_authorizer, unknown_filter};
+use ottla_controller::api_error::ApiError;
 use ottla_metadata::acls::Acls;
 use ottla_protocol::messages::describe_acls_request::DescribeAclsRequest;
 use ottla_protocol::messages::describe_acls_response::{

@@ -4,7 +4,7 @@
 //!    2  the client may ask for fenced brokers too
 
 use ottla_base::types::NodeId;
-use ottla_config::config::listener::ListenerRole;
+use ottla_config::values::listener::ListenerRole;
 use ottla_metadata::authorizer::{Access, refusal_message};
 use ottla_metadata::image::{Endpoint, MetadataImage};
 use ottla_protocol::error::ErrorCode;

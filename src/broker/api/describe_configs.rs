@@ -12,13 +12,13 @@ use ottla_admin::health::replicas::SparseTopic;
 use ottla_admin::health::trouble::Report;
 use ottla_base::env::Env;
 use ottla_base::types::cold::ColdCollect;
-use ottla_config::config::alter::ResourceType;
-use ottla_config::config::describe::{
+use ottla_config::checks::alter::ResourceType;
+use ottla_config::describe::{
     ConfigEntry, describe_broker, describe_cluster, describe_stored, describe_topic,
 };
-use ottla_config::config::replicas::FACTOR;
-use ottla_config::config::share::DeliveryConfig;
-use ottla_controller::controller::topics::check_name;
+use ottla_config::values::replicas::FACTOR;
+use ottla_config::values::share::DeliveryConfig;
+use ottla_controller::topics::check_name;
 use ottla_metadata::authorizer::{Access, refusal_message};
 use ottla_metadata::image::{ConfigResource, MetadataImage};
 use ottla_protocol::error::ErrorCode;

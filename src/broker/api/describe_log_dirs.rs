@@ -12,10 +12,10 @@ use ottla_protocol::messages::describe_log_dirs_response::{
 use ottla_protocol::wire::Text;
 use ottla_storage::directory::LogDirectory;
 use ottla_storage::partition::Partition;
-use ottla_storage::storage::relocate::LogMove;
+use ottla_storage::replicas::relocate::LogMove;
 
+use crate::Broker;
 use crate::api::RequestContext;
-use crate::broker::Broker;
 
 pub async fn handle(
     ctx: RequestContext,

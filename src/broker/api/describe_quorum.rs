@@ -8,7 +8,7 @@
 //! leader. A broker sends the request on to the leader.
 
 use ottla_base::types::DirectoryId;
-use ottla_config::config::listener::ListenerRole;
+use ottla_config::values::listener::ListenerRole;
 use ottla_controller::quorum::driver::{Description, ReplicaState};
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::describe_quorum_request::DescribeQuorumRequest;

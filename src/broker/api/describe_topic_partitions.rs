@@ -8,7 +8,7 @@ use std::ops::Bound;
 
 use ottla_base::types::NodeId;
 use ottla_base::types::cold::ColdCollect;
-use ottla_controller::controller::topics::check_name;
+use ottla_controller::topics::check_name;
 use ottla_metadata::authorizer::Access;
 use ottla_metadata::image::MetadataImage;
 use ottla_metadata::topic::{PartitionRegistration, Topic};

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use ottla_client::client::envelope::{Caller, LENGTH_BYTES};
+use ottla_client::envelope::{Caller, LENGTH_BYTES};
 use ottla_protocol::api::ApiKey;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::frame::RequestFrame;

@@ -22,10 +22,10 @@ use ottla_storage::partition::maintenance::DeleteRecordsError;
 use ottla_storage::partition::mirror::MirrorError;
 use ottla_storage::partition::produce::ProduceError;
 use ottla_storage::partition::replica::LeadershipError;
-use ottla_storage::storage::NotHosted;
+use ottla_storage::replicas::NotHosted;
 
-use crate::broker::fetch_sessions::SessionError;
-use crate::broker::telemetry::TelemetryError;
+use crate::clients::telemetry::TelemetryError;
+use crate::fetches::fetch_sessions::SessionError;
 use crate::queues::share_partitions::Inactive;
 use crate::queues::share_partitions::read::ShareReadError;
 use crate::queues::share_sessions::ShareSessionError;

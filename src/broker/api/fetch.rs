@@ -1,6 +1,6 @@
 //! Fetch (key 1), versions 4 to 18: records of partitions of this broker, as they are stored.
 //!
-//!    7  fetch sessions (`broker/fetch_sessions`)
+//!    7  fetch sessions (`fetches/fetch_sessions`)
 //!   11  a consumer names its rack, and may read followers (KIP-392)
 //!   12  finds diverging logs, by the epoch of the last fetched record
 //!   13  topics named by id
@@ -8,7 +8,7 @@
 //!
 //! The response has whole batches, beginning with the one that contains the offset; the client skips the
 //! records before it. With fewer than `min_bytes`, the request waits (`fetch/read`). When very many
-//! do, it is suspended instead, and runs again later (`broker/suspended_fetches`).
+//! do, it is suspended instead, and runs again later (`fetches/suspended_fetches`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use std::time::Duration;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::{NodeId, TopicId};
-use ottla_config::config::listener::ListenerRole;
+use ottla_config::values::listener::ListenerRole;
 use ottla_metadata::image::MetadataImage;
 use ottla_protocol::api::ApiKey;
 use ottla_protocol::error::ErrorCode;
@@ -33,8 +33,8 @@ use self::read::{PartitionRead, ReadOutcome, read_partitions};
 use super::clients::{TopicError, is_refusal};
 use super::{FileSlice, ReceivedRequest, RequestContext, Response, ResponseEncoder, Stage, error};
 use crate::api::meter;
-use crate::broker::fetch_sessions::{FetchSession, PartitionKey, SessionError, TopicKey};
-use crate::broker::suspended_fetches::UnansweredFetch;
+use crate::fetches::fetch_sessions::{FetchSession, PartitionKey, SessionError, TopicKey};
+use crate::fetches::suspended_fetches::UnansweredFetch;
 use crate::peers::meters::Traffic;
 use crate::replication::replica_fetchers::ACCEPTS_DURABLE_ENDS;
 use crate::to_code::ToCode;

@@ -10,7 +10,7 @@ use ottla_protocol::records::compression::Codec;
 use ottla_protocol::wire::Text;
 
 use super::RequestContext;
-use crate::broker::telemetry::subscriptions::TelemetryClient;
+use crate::clients::telemetry::subscriptions::TelemetryClient;
 use crate::to_code::ToCode;
 
 /// A client takes the first one that it has.

@@ -13,7 +13,7 @@ use ottla_admin::visibility::ANY_TOPIC;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::TopicId;
-use ottla_controller::controller::topics::check_name;
+use ottla_controller::topics::check_name;
 use ottla_metadata::authorizer::Access;
 use ottla_metadata::image::MetadataImage;
 use ottla_metadata::topic::{PartitionRegistration, Topic};

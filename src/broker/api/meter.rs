@@ -15,7 +15,7 @@ use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::env::erased::clock::DynClock;
 use ottla_base::types::Instant;
-use ottla_config::config::listener::ListenerRole;
+use ottla_config::values::listener::ListenerRole;
 use ottla_metadata::quotas::QuotaKind;
 use ottla_protocol::api::ApiKey;
 use ottla_protocol::error::ErrorCode;
@@ -27,7 +27,7 @@ use ottla_security::acl::Operation;
 use super::{
     ClientInfo, FileSlice, ReceivedRequest, RequestContext, Response, ResponseEncoder, Stage, table,
 };
-use crate::broker::client_throttle::{Client, ClientThrottle, FetchAllowance};
+use crate::clients::client_throttle::{Client, ClientThrottle, FetchAllowance};
 
 /// Reading a request from its socket and writing the response are not measured. They count as this much.
 const SOCKET_TIME: Duration = Duration::from_micros(25);

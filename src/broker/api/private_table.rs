@@ -9,7 +9,7 @@
 
 use bytes::Bytes;
 use ottla_admin::clients::report::CLIENTS_MARK;
-use ottla_client::client::store::BACKUP_NOW;
+use ottla_client::store::BACKUP_NOW;
 use ottla_protocol::api::ApiKey;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::frame::RequestFrame;
@@ -17,7 +17,7 @@ use ottla_protocol::messages::envelope_request::EnvelopeRequest;
 use ottla_protocol::messages::envelope_response::EnvelopeResponse;
 use ottla_protocol::mirror::MIRROR_MARK;
 use ottla_protocol::queue::IN_FLIGHT_MARK;
-use ottla_schema::schema::rest::SCHEMAS_MARK;
+use ottla_schema::rest::SCHEMAS_MARK;
 use ottla_security::acl::Operation;
 
 use super::table::Listeners;

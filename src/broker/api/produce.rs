@@ -25,7 +25,7 @@ use bytes::Bytes;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::{Env, probe};
 use ottla_base::types::{Instant, ProducerId, ProducerIdAndEpoch, TopicId};
-use ottla_config::config::schemas::SchemaRules;
+use ottla_config::values::schemas::SchemaRules;
 use ottla_coordinator::transaction::TopicPartitions;
 use ottla_coordinator::transaction::partitions::AddPartitions;
 use ottla_coordinator::transaction::state::EPOCHS_RAISED_SINCE;

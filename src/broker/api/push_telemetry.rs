@@ -7,7 +7,7 @@ use ottla_protocol::messages::push_telemetry_request::PushTelemetryRequest;
 use ottla_protocol::messages::push_telemetry_response::PushTelemetryResponse;
 
 use super::{RequestContext, get_telemetry_subscriptions};
-use crate::broker::telemetry::Push;
+use crate::clients::telemetry::Push;
 use crate::to_code::ToCode;
 
 pub async fn handle(ctx: RequestContext, request: PushTelemetryRequest) -> PushTelemetryResponse {

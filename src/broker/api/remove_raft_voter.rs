@@ -2,7 +2,7 @@
 //!
 //! The leader of the quorum decides. A broker sends the request on to it.
 
-use ottla_config::config::listener::ListenerRole;
+use ottla_config::values::listener::ListenerRole;
 use ottla_protocol::messages::remove_raft_voter_request::RemoveRaftVoterRequest;
 use ottla_protocol::messages::remove_raft_voter_response::RemoveRaftVoterResponse;
 

@@ -11,11 +11,12 @@ use ottla_admin::health::trouble::{HiddenFaults, Kind, REPORT_KEY, Replication, 
 use ottla_admin::words::examples;
 use ottla_base::env::Env;
 use ottla_base::env::disk::Disk;
-use ottla_base::types::address::format_address;
-use ottla_base::types::{NodeId, shell};
-use ottla_config::config::replicas::MIN_ISR;
-use ottla_config::config::{durability, second_cluster};
-use ottla_controller::controller::replication_factor::{self, FewReplicas};
+use ottla_base::text::address::format_address;
+use ottla_base::text::shell;
+use ottla_base::types::NodeId;
+use ottla_config::checks::{durability, second_cluster};
+use ottla_config::values::replicas::MIN_ISR;
+use ottla_controller::replication_factor::{self, FewReplicas};
 use ottla_metadata::authorizer::Access;
 use ottla_metadata::image::ConfigResource;
 use ottla_protocol::messages::describe_configs_response::{
@@ -24,8 +25,9 @@ use ottla_protocol::messages::describe_configs_response::{
 use ottla_protocol::wire::Text;
 use ottla_security::acl::Operation;
 
+use crate::Broker;
 use crate::api::RequestContext;
-use crate::broker::{Broker, trouble};
+use crate::metrics::trouble;
 
 const HIDDEN: &str = "(hidden without DescribeConfigs on the cluster)";
 

@@ -12,7 +12,7 @@ use ottla_protocol::frame::RequestFrame;
 use ottla_protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
 use ottla_protocol::messages::offset_fetch_request::OffsetFetchRequest;
 
-use crate::broker::Broker;
+use crate::Broker;
 
 /// What a partition with three replicas takes in a Metadata response, and a topic with a usual name.
 const PARTITION_BYTES: usize = 48;

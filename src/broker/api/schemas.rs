@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use ottla_protocol::error::ErrorCode;
-use ottla_schema::schema::rest::Call;
+use ottla_schema::rest::Call;
 
 use crate::api::private_table::PrivateCall;
 use crate::api::{RequestContext, Stage};

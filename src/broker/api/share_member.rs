@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
 use ottla_base::types::{LeaderEpoch, TopicIdPartition};
 use ottla_coordinator::delivery::acknowledgement::Acknowledgement;
 use ottla_coordinator::delivery::window::{Window, WriteId};
@@ -18,8 +18,8 @@ use ottla_protocol::wire::Text;
 use ottla_security::acl::Operation;
 use ottla_storage::partition::Partition;
 
+use crate::Broker;
 use crate::api::{RequestContext, error};
-use crate::broker::Broker;
 use crate::queues::share_partitions::{EndedBy, GroupOptions, Inactive, SharePartition};
 use crate::queues::share_sessions::{ConnectionId, Member};
 use crate::to_code::ToCode;

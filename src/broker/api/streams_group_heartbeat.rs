@@ -4,9 +4,9 @@
 //!    1  the broker may ask for the topology's description, and reports missing client tags
 
 use ottla_base::env::Env;
-use ottla_controller::controller::mutation_quota::OverQuota;
-use ottla_controller::controller::request::Requester;
-use ottla_controller::controller::topics::check_name;
+use ottla_controller::mutation_quota::OverQuota;
+use ottla_controller::request::Requester;
+use ottla_controller::topics::check_name;
 use ottla_coordinator::group::GroupError;
 use ottla_coordinator::group::streams::FEATURE;
 use ottla_coordinator::group::streams::heartbeat::Heartbeat;

@@ -6,7 +6,7 @@
 
 use std::ops::RangeInclusive;
 
-use ottla_config::config::listener::ListenerRole;
+use ottla_config::values::listener::ListenerRole;
 use ottla_controller::quorum::driver::Quorum;
 use ottla_protocol::api::ApiKey;
 use ottla_protocol::messages::allocate_producer_ids_request::AllocateProducerIdsRequest;

@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use ottla_base::env::clock::Clock;
 use ottla_base::env::{Env, probe};
+use ottla_base::limits::retry_warning::RetryWarning;
 use ottla_base::types::ProducerId;
-use ottla_base::types::retry_warning::RetryWarning;
 use ottla_base::warn;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::allocate_producer_ids_request::AllocateProducerIdsRequest;

@@ -13,11 +13,11 @@ use ottla_admin::schemas::web::WebRegistry;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
+use ottla_base::limits::bound::Bound;
 use ottla_base::metrics::Counter;
 use ottla_base::metrics::exposition::Exposition;
-use ottla_base::types::bound::Bound;
 use ottla_base::types::{NodeId, TopicId};
-use ottla_config::config::schemas::{
+use ottla_config::values::schemas::{
     OWNER, PINNED, REPLICATION_FACTOR, SchemaRules, TOPIC, initial_options,
 };
 use ottla_coordinator::driver::{Coordinator, Options};
@@ -33,8 +33,8 @@ use ottla_protocol::messages::create_topics_request::{
 };
 use ottla_protocol::records::compression::Codec;
 use ottla_protocol::wire::Text;
-use ottla_schema::schema::content::SchemaKey;
-use ottla_schema::schema::rest::{Call, Error, Method, Reply, code};
+use ottla_schema::content::SchemaKey;
+use ottla_schema::rest::{Call, Error, Method, Reply, code};
 use ottla_security::acl::Operation;
 use ottla_security::principal::Principal;
 use ottla_storage::partition::led_partition::LedPartition;

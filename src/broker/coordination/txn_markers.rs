@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
+use ottla_base::limits::retry_warning::RetryWarning;
 use ottla_base::types::cold::ColdCollect;
-use ottla_base::types::retry_warning::RetryWarning;
 use ottla_base::types::{Instant, NodeId, Offset};
 use ottla_base::{debug, info, warn};
 use ottla_coordinator::driver::{CoordinatorError, Uncommitted};

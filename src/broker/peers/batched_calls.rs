@@ -11,12 +11,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::env::{Branches, Env};
+use ottla_base::limits::bound::Bound;
+use ottla_base::limits::retry_warning::RetryWarning;
 use ottla_base::types::Instant;
-use ottla_base::types::bound::Bound;
-use ottla_base::types::retry_warning::RetryWarning;
 use ottla_base::{debug, info, warn};
-use ottla_client::client::CallError;
-use ottla_client::client::pool::{ConnectionPool, Peer};
+use ottla_client::CallError;
+use ottla_client::pool::{ConnectionPool, Peer};
 use ottla_protocol::wire::{EncodeError, Request};
 use tokio::sync::oneshot;
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ottla_base::types::{Instant, NodeId};
-use ottla_config::config::broker::BrokerConfig;
+use ottla_config::tables::broker::BrokerConfig;
 
 const SILENCE_TIMEOUT_MS_MIN: i64 = 2000;
 /// After so many timeouts a peer is forgotten: the two may have no partition in common any more.

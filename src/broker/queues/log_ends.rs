@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ottla_base::env::Env;
 use ottla_base::types::{LeaderEpoch, NodeId, TopicId, TopicIdPartition};
-use ottla_client::client::fetch::LATEST;
+use ottla_client::fetch::LATEST;
 use ottla_protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };

@@ -25,8 +25,8 @@ use ottla_storage::log::verify::Hole;
 use ottla_storage::partition::Partition;
 use ottla_storage::partition::corruption::Survey;
 use ottla_storage::partition::repair::{RepairError, SegmentRepair};
-use ottla_storage::storage::Storage;
-use ottla_storage::storage::replicas::HostedPartition;
+use ottla_storage::replicas::Storage;
+use ottla_storage::replicas::table::HostedPartition;
 
 use self::schedule::{Schedule, SegmentId};
 use self::sources::{Sources, StoreReader};

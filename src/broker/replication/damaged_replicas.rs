@@ -15,8 +15,8 @@ use ottla_protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
 use ottla_protocol::wire::Text;
-use ottla_storage::storage::Storage;
-use ottla_storage::storage::open::LogToOpen;
+use ottla_storage::replicas::Storage;
+use ottla_storage::replicas::open::LogToOpen;
 use tokio::sync::Notify;
 
 use crate::peers::cluster::ClusterView;

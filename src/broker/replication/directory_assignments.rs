@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use ottla_base::env::clock::Clock;
 use ottla_base::env::{Branches, Env};
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
+use ottla_base::limits::retry_warning::RetryWarning;
 use ottla_base::types::cold::ColdCollect;
-use ottla_base::types::retry_warning::RetryWarning;
 use ottla_base::types::{DirectoryId, NodeId, TopicId, Uuid};
 use ottla_base::warn;
 use ottla_metadata::record::MetadataVersion;

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use ottla_base::env::clock::Clock;
 use ottla_base::env::{Branches, Env};
-use ottla_base::types::bound::Bound;
-use ottla_base::types::retry_warning::RetryWarning;
+use ottla_base::limits::bound::Bound;
+use ottla_base::limits::retry_warning::RetryWarning;
 use ottla_base::types::{LeaderEpoch, NodeId, TopicIdPartition};
 use ottla_base::{debug, warn};
 use ottla_protocol::error::ErrorCode;
@@ -20,7 +20,7 @@ use ottla_protocol::messages::alter_partition_request::{
 use ottla_protocol::messages::alter_partition_response::{self, AlterPartitionResponse};
 use ottla_storage::partition::Partition;
 use ottla_storage::partition::replica::{IsrProposal, IsrProposalResult};
-use ottla_storage::storage::Storage;
+use ottla_storage::replicas::Storage;
 
 use crate::peers::cluster::ClusterView;
 

@@ -19,14 +19,14 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::counter::Counter;
 use ottla_base::env::nonblocking::{NodeGuard, NodeMutex};
+use ottla_base::limits::retry_warning::RetryWarning;
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::partition_map::PartitionMap;
-use ottla_base::types::retry_warning::RetryWarning;
 use ottla_base::types::{NodeId, Offset, TopicIdPartition};
 use ottla_base::{debug, info, warn};
-use ottla_client::client::CallError;
-use ottla_client::client::pool::Peer;
-use ottla_config::config::settings::Settings;
+use ottla_client::CallError;
+use ottla_client::pool::Peer;
+use ottla_config::settings::Settings;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::fetch_request::{
     FetchPartition, FetchRequest, ReplicaState, Unsynced,
@@ -36,8 +36,8 @@ use ottla_protocol::wire::Request;
 use ottla_storage::partition::Partition;
 use ottla_storage::partition::follower::ReplicaFetch;
 use ottla_storage::partition::replication::ReplicaTruncation;
-use ottla_storage::storage::Storage;
-use ottla_storage::storage::throttle::ReplicationThrottle;
+use ottla_storage::replicas::Storage;
+use ottla_storage::replicas::throttle::ReplicationThrottle;
 use tokio::sync::Notify;
 
 use self::backlog::{Backlog, BacklogLimits, Demand, Round, Step};

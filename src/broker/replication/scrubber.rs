@@ -10,15 +10,15 @@ use std::time::Duration;
 
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
 use ottla_base::types::{Offset, TopicIdPartition};
-use ottla_config::config::safeguards::Safeguards;
+use ottla_config::tables::safeguards::Safeguards;
 use ottla_storage::directory::LogDirectory;
 use ottla_storage::directory::metadata_offset::scrub_pass::ScrubPass;
 use ottla_storage::partition::Partition;
 use ottla_storage::partition::corruption::ScrubCursor;
 use ottla_storage::partition::indexes::IndexScrub;
-use ottla_storage::storage::Storage;
+use ottla_storage::replicas::Storage;
 
 use crate::peers::cluster::ClusterView;
 

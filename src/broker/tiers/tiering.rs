@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{Instant, LeaderEpoch, NodeId, Offset, TopicId, TopicIdPartition};
 use ottla_base::{debug, warn};
-use ottla_client::client::CallError;
-use ottla_config::config::topic::TopicConfig;
-use ottla_controller::controller::features::{BACKUP, OBJECT_STORE};
+use ottla_client::CallError;
+use ottla_config::tables::topic::TopicConfig;
+use ottla_controller::features::{BACKUP, OBJECT_STORE};
 use ottla_metadata::image::BrokerRegistration;
 use ottla_storage::partition::Partition;
 use ottla_storage::partition::fetch::FetchError;
@@ -27,8 +27,8 @@ use ottla_storage::remote::bucket::{Bucket, RemoteError};
 use ottla_storage::remote::buffers::BlockBuffers;
 use ottla_storage::remote::deletion::Quarantine;
 use ottla_storage::remote::listing::ListingDebt;
-use ottla_storage::storage::Storage;
-use ottla_storage::storage::throttle::ReplicationThrottle;
+use ottla_storage::replicas::Storage;
+use ottla_storage::replicas::throttle::ReplicationThrottle;
 use tokio::sync::{Notify, Semaphore};
 
 use crate::peers::cluster::ClusterView;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use ottla_admin::words::plural;
-use ottla_base::types::shell;
+use ottla_base::text::shell;
 use serde::Serialize;
 
 use self::story::Story;

@@ -3,13 +3,13 @@
 use std::path::Path;
 
 use clap::{Args, ValueEnum};
-use ottla_client::client::partitioner::partition_of;
-use ottla_tools::escape::{quoted, unescape};
-use ottla_tools::failure::Failure;
-use ottla_tools::output;
-use ottla_tools::position::now_ms;
-use ottla_tools::produce::input::{self, Framing, Item, Source};
-use ottla_tools::produce::parse::{Parsed, Parser};
+use ottla_client::partitioner::partition_of;
+use ottla_commands::escape::{quoted, unescape};
+use ottla_commands::failure::Failure;
+use ottla_commands::output;
+use ottla_commands::position::now_ms;
+use ottla_commands::produce::input::{self, Framing, Item, Source};
+use ottla_commands::produce::parse::{Parsed, Parser};
 
 use super::plan::{Data, Input, InputHeader};
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::ValueEnum;
 use ottla_protocol::records::record::{Header, Record};
-use ottla_schema::schema::content::Content;
-use ottla_schema::schema::frame::{Frame, Part};
-use ottla_tools::escape::quoted;
-use ottla_tools::record_format::JsonBytes;
+use ottla_schema::content::Content;
+use ottla_schema::frame::{Frame, Part};
+use ottla_commands::escape::quoted;
+use ottla_commands::record_format::JsonBytes;
 use serde::{Deserialize, Serialize};
 
 use crate::fault::Fault;

@@ -12,8 +12,8 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use ottla_os::sys::{NATIVE, ProcessEntry};
-use ottla_tools::escape::quoted;
-use ottla_tools::failure::Failure;
+use ottla_commands::escape::quoted;
+use ottla_commands::failure::Failure;
 use rustix::process::{
     Pid, Signal, WaitId, WaitIdOptions, WaitOptions, getpid, kill_process, kill_process_group,
     waitid, waitpid,

@@ -9,8 +9,8 @@ use ottla_admin::transactions;
 use ottla_base::types::Instant;
 use ottla_os::TokioEnv;
 use ottla_protocol::records::record::Record;
-use ottla_tools::failure::Failure;
-use ottla_tools::refusal::OrFail;
+use ottla_commands::failure::Failure;
+use ottla_commands::refusal::OrFail;
 
 use self::instances::Instances;
 use super::baseline::Baseline;

@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use clap::Args;
-use ottla_schema::schema::Format;
-use ottla_schema::schema::content::Content;
-use ottla_schema::schema::model::checked_text;
-use ottla_tools::escape::quoted;
-use ottla_tools::failure::Failure;
-use ottla_tools::plan_file;
+use ottla_schema::Format;
+use ottla_schema::content::Content;
+use ottla_schema::model::checked_text;
+use ottla_commands::escape::quoted;
+use ottla_commands::failure::Failure;
+use ottla_commands::plan_file;
 
 use super::plan::Schema;
 

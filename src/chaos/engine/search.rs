@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use ottla_admin::words::plural;
 use ottla_os::TokioEnv;
-use ottla_tools::escape::visible;
-use ottla_tools::failure::Failure;
-use ottla_tools::output;
+use ottla_commands::escape::visible;
+use ottla_commands::failure::Failure;
+use ottla_commands::output;
 
 use self::learning::{begin, learn};
 use self::trial::{Trial, Trials};

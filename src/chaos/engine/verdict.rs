@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ottla_tools::escape::quoted;
+use ottla_commands::escape::quoted;
 use serde::Serialize;
 
 use super::baseline::{Baseline, Mark};

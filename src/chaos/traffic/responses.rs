@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use ottla_admin::groups::Kind;
 use ottla_base::types::TopicId;
-use ottla_client::client::aborted::AbortedTransactions;
+use ottla_client::aborted::AbortedTransactions;
 use ottla_protocol::api::ApiKey;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::consumer_group_heartbeat_response::ConsumerGroupHeartbeatResponse;

@@ -7,13 +7,14 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
-use ottla_base::types::{Uuid, shell};
-use ottla_config::config::environment::{CLUSTER_ID_VARIABLES, option_name};
-use ottla_config::config::schemas;
+use ottla_base::text::shell;
+use ottla_base::types::Uuid;
+use ottla_config::sources::environment::{CLUSTER_ID_VARIABLES, option_name};
+use ottla_config::values::schemas;
 use ottla_os::private;
 use ottla_storage::directory::meta_properties::{self, MetaProperties};
-use ottla_tools::failure::Failure;
-use ottla_tools::refusal::CONFLICT;
+use ottla_commands::failure::Failure;
+use ottla_commands::refusal::CONFLICT;
 
 use super::Arguments;
 use crate::security::{self, Setup};

@@ -1,7 +1,7 @@
 //! `kafka-storage`: `ottla storage` has its flags, so only the problems are printed in another way.
 
 use clap::{ArgMatches, Args, Subcommand};
-use ottla_tools::failure::Failure;
+use ottla_commands::failure::Failure;
 
 use super::error::Error;
 use super::{arguments, print_line};

@@ -9,7 +9,7 @@ use ottla_base::types::cold::ColdSort;
 use ottla_protocol::records::batch::{Batch, BatchError, BatchHeader, HEADER_BYTES};
 use ottla_storage::directory::journal;
 use ottla_storage::directory::name::{LogState, TopicPartition};
-use ottla_tools::failure::Failure;
+use ottla_commands::failure::Failure;
 use rustix::process::{FlockType, fcntl_getlk};
 
 use super::unreadable;

@@ -10,10 +10,10 @@ use ottla_protocol::records::batch::{Batch, BatchError};
 use ottla_storage::directory::name::TopicPartition;
 use ottla_storage::directory::offset_checkpoint::{OffsetCheckpoint, Offsets, parse_offsets};
 use ottla_storage::log::index::OFFSET_ENTRY_BYTES;
-use ottla_tools::failure::Failure;
-use ottla_tools::progress;
-use ottla_tools::refusal::CHECK_FAILED;
-use ottla_tools::table::Printer;
+use ottla_commands::failure::Failure;
+use ottla_commands::progress;
+use ottla_commands::refusal::CHECK_FAILED;
+use ottla_commands::table::Printer;
 use serde::Serialize;
 
 use super::segment::{self, DECOMPRESSED_BYTES_MAX, Entry, Log, Reader, base_offset};

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::{fs, io};
 
-use ottla_base::types::address::format_address;
-use ottla_config::config::replicas::FACTOR;
-use ottla_config::config::{encoding, properties};
-use ottla_tools::failure::Failure;
+use ottla_base::text::address::format_address;
+use ottla_config::sources::{encoding, properties};
+use ottla_config::values::replicas::FACTOR;
+use ottla_commands::failure::Failure;
 
 use super::{ADMIN_FILE, Address, bootstrap, failed};
 

@@ -13,10 +13,10 @@ use ottla_base::env::Env;
 use ottla_base::env::disk::Disk;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::types::NodeId;
-use ottla_config::config::broker::BROKER_OPTIONS;
-use ottla_config::config::builder::StartupConfig;
-use ottla_config::config::store::TIERED;
-use ottla_controller::controller::features;
+use ottla_config::sources::builder::StartupConfig;
+use ottla_config::tables::broker::BROKER_OPTIONS;
+use ottla_config::values::store::TIERED;
+use ottla_controller::features;
 use ottla_metadata::image::MetadataImage;
 use ottla_metadata::record::{METADATA_VERSION, MetadataVersion};
 use ottla_protocol::records::batch::{BatchHeader, HEADER_BYTES};
@@ -25,7 +25,7 @@ use ottla_storage::directory::meta_properties::MetaProperties;
 use ottla_storage::directory::name::{LogState, METADATA_TOPIC, TopicPartition};
 use ottla_storage::directory::{from_kafka, offset_checkpoint};
 use ottla_storage::log::old_format;
-use ottla_tools::progress;
+use ottla_commands::progress;
 use serde::Serialize;
 
 /// The level of 4.0-IV0. A cluster below it may still run Kafka 3.
@@ -206,8 +206,8 @@ pub fn changed_defaults(start: &StartupConfig, image: &MetadataImage) -> Vec<Cha
 #[cfg(test)]
 mod tests {
     use ottla_base::types::TopicId;
-    use ottla_config::config::builder::ConfigBuilder;
-    use ottla_config::config::layers::Origin;
+    use ottla_config::layers::Origin;
+    use ottla_config::sources::builder::ConfigBuilder;
     use ottla_metadata::image::ConfigResource;
     use ottla_protocol::messages::config_record::ConfigRecord;
     use ottla_protocol::messages::topic_record::TopicRecord;

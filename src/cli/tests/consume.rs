@@ -1,7 +1,7 @@
 //! `ottla consume`, and the offsets that commands show: at the end of a log that grows, and behind an open transaction.
 
 use ottla_base::types::ProducerId;
-use ottla_client::client::check_error_code;
+use ottla_client::check_error_code;
 use ottla_protocol::messages::find_coordinator_request::FindCoordinatorRequest;
 use ottla_protocol::messages::init_producer_id_request::InitProducerIdRequest;
 use ottla_protocol::messages::produce_request::{

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ottla_base::types::Offset;
-use ottla_client::client::check_error_code;
-use ottla_client::client::group::Committer;
-use ottla_client::client::group::assignor::{encode_assignment, encode_subscription};
+use ottla_client::check_error_code;
+use ottla_client::group::Committer;
+use ottla_client::group::assignor::{encode_assignment, encode_subscription};
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
 use ottla_protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};

@@ -9,7 +9,7 @@ use std::{fmt, io};
 
 use bytes::{Bytes, BytesMut};
 use ottla_base::env::disk::{Disk, File, Open};
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
 use ottla_base::types::{LeaderEpoch, Offset};
 use ottla_protocol::messages::snapshot_footer_record::SnapshotFooterRecord;
 use ottla_protocol::messages::snapshot_header_record::SnapshotHeaderRecord;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_base::types::retry_warning::RetryWarning;
+use ottla_base::limits::retry_warning::RetryWarning;
 use ottla_base::types::{Instant, Offset};
 use ottla_base::{info, warn};
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use ottla_base::types::TopicIdPartition;
 use ottla_base::types::client_key::ClientKey;
-use ottla_client::client::group::assignor::decode_assignment;
-use ottla_client::client::group::tasks::Inputs;
+use ottla_client::group::assignor::decode_assignment;
+use ottla_client::group::tasks::Inputs;
 use ottla_metadata::image::MetadataImage;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::consumer_group_describe_response;

@@ -1,8 +1,8 @@
 //! Who may do what with a subject. Kafka has no type of resource for them, so each follows the ACLs of a topic.
 
 use ottla_metadata::authorizer::Access;
-use ottla_schema::schema::model::quoted;
-use ottla_schema::schema::rest::{Error, code};
+use ottla_schema::model::quoted;
+use ottla_schema::rest::{Error, code};
 use ottla_security::acl::Operation;
 
 /// `orders-key` and `orders-value` follow the topic `orders`. Others follow a name that no topic can have.

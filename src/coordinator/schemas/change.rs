@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ottla_metadata::authorizer::Access;
-use ottla_schema::schema::content::SchemaKey;
-use ottla_schema::schema::model::quoted;
-use ottla_schema::schema::rest::{Error, code};
+use ottla_schema::content::SchemaKey;
+use ottla_schema::model::quoted;
+use ottla_schema::rest::{Error, code};
 use ottla_security::acl::Operation;
 use ottla_security::audit;
 use serde_json::{Value, json};

@@ -4,11 +4,11 @@ use std::cell::OnceCell;
 use std::sync::Arc;
 
 use ottla_metadata::authorizer::Access;
-use ottla_schema::schema::content::{Content, Resolved};
-use ottla_schema::schema::contract::{Contract, Metadata};
-use ottla_schema::schema::model::{Form, Roles, Strictness, quoted};
-use ottla_schema::schema::rest::{Error, code};
-use ottla_schema::schema::{Format, Schema};
+use ottla_schema::content::{Content, Resolved};
+use ottla_schema::contract::{Contract, Metadata};
+use ottla_schema::model::{Form, Roles, Strictness, quoted};
+use ottla_schema::rest::{Error, code};
+use ottla_schema::{Format, Schema};
 use ottla_security::acl::Operation;
 use ring::digest::{Context, SHA256};
 use serde_json::json;

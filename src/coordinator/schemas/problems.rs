@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use ottla_schema::schema::model::quoted;
+use ottla_schema::model::quoted;
 
 use super::record::Place;
 use super::store::{Sources, Store, Version};

@@ -5,11 +5,11 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use ottla_metadata::authorizer::Access;
-use ottla_schema::schema::Format;
-use ottla_schema::schema::content::{Content, Guid, Resolved, SchemaKey};
-use ottla_schema::schema::contract::Metadata;
-use ottla_schema::schema::model::{Form, quoted};
-use ottla_schema::schema::rest::{Error, Reply, code, members};
+use ottla_schema::Format;
+use ottla_schema::content::{Content, Guid, Resolved, SchemaKey};
+use ottla_schema::contract::Metadata;
+use ottla_schema::model::{Form, quoted};
+use ottla_schema::rest::{Error, Reply, code, members};
 use ottla_security::acl::Operation;
 use serde_json::{Value, json};
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ottla_base::types::Offset;
-use ottla_schema::schema::content::{Content, Guid};
-use ottla_schema::schema::rest::{Body, members};
+use ottla_schema::content::{Content, Guid};
+use ottla_schema::rest::{Body, members};
 use serde_json::{Value, json};
 
 use super::settings::{Config, Mode};

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use ottla_schema::schema::content::{Content, SchemaKey};
-use ottla_schema::schema::model::{TEXT_BYTES_MAX, quoted};
-use ottla_schema::schema::rest::{Error, code};
+use ottla_schema::content::{Content, SchemaKey};
+use ottla_schema::model::{TEXT_BYTES_MAX, quoted};
+use ottla_schema::rest::{Error, code};
 use ottla_security::audit::Change;
 
 use super::examination::{Accepted, Basis};

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use ottla_schema::schema::content::{Content, Guid, SchemaKey};
-use ottla_schema::schema::model::{Form, IMPORTS_MAX, quoted};
-use ottla_schema::schema::rest::{Body, Call, Error, Method, code};
+use ottla_schema::content::{Content, Guid, SchemaKey};
+use ottla_schema::model::{Form, IMPORTS_MAX, quoted};
+use ottla_schema::rest::{Body, Call, Error, Method, code};
 use percent_encoding::percent_decode_str;
 
 use super::record::Scope;

@@ -1,7 +1,7 @@
 //! The level of compatibility and the mode, of a subject or of the whole registry.
 
-use ottla_schema::schema::model::{Policy, quoted};
-use ottla_schema::schema::rest::{Body, Error, code};
+use ottla_schema::model::{Policy, quoted};
+use ottla_schema::rest::{Body, Error, code};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

@@ -9,8 +9,8 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use ottla_base::types::Offset;
-use ottla_schema::schema::content::{Content, Guid, Reference, Resolved, SchemaKey};
-use ottla_schema::schema::model::{IMPORT_BYTES_MAX, IMPORTS_MAX, quoted};
+use ottla_schema::content::{Content, Guid, Reference, Resolved, SchemaKey};
+use ottla_schema::model::{IMPORT_BYTES_MAX, IMPORTS_MAX, quoted};
 
 use super::Counts;
 use super::examination::Identity;

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use ottla_base::types::Instant;
-use ottla_schema::schema::rest::Method::{self, Delete, Get, Post, Put};
+use ottla_schema::rest::Method::{self, Delete, Get, Post, Put};
 use ottla_storage::log::txn_marker::TxnMarker;
 use proptest::prelude::{prop_assert_eq, proptest};
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! Linux's own calls. No other file makes one, or reads `/proc`: `tests/tidy.rs` holds that.
+//! Linux's own calls. No other file makes one, or reads `/proc`: `tests/repository/tidy.rs` holds that.
 //!
 //! A kernel, a file system or a sandbox may refuse any of them. The way of `portable` is then
 //! taken. `required_calls` has the few calls that nothing replaces.

@@ -10,7 +10,7 @@ use cel::common::ast::{CallExpr, EntryExpr, Expr, LiteralValue, operators};
 use cel::common::types::{CelBool, DYN_TYPE, STRING_TYPE};
 use cel::common::value::CowVal;
 use cel::{Context, ExecutionError, IdedExpr};
-use ottla_base::types::date::{duration_ms, timestamp_ms};
+use ottla_base::text::date::{duration_ms, timestamp_ms};
 use regex_syntax::hir::{Hir, HirKind};
 
 use super::compare::{EQUALITIES, Met, ORDERINGS, Untyped, mismatch};

@@ -17,10 +17,10 @@ use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, Seq
 
 use super::unions::{Spelled, Unions};
 use super::{Candidate, Work};
-use crate::schema::branches::RecordBranches;
-use crate::schema::decoder;
-use crate::schema::frame::Part;
-use crate::schema::model::Selection;
+use crate::branches::RecordBranches;
+use crate::decoder;
+use crate::frame::Part;
+use crate::model::Selection;
 
 /// The charge for one value, without the bytes of a text: about its memory.
 const VALUE_COST: usize = 64;

@@ -4,7 +4,7 @@ use cel::ExecutionError;
 use cel::common::ast::operators::{ADD, DIVIDE, MODULO, MULTIPLY, SUBSTRACT};
 use cel::common::types::{CelBool, CelDouble, CelInt, CelString, CelUInt, DYN_TYPE, STRING_TYPE};
 use cel::common::value::{CowVal, Val};
-use ottla_base::types::date::{duration_ms, timestamp_ms};
+use ottla_base::text::date::{duration_ms, timestamp_ms};
 
 use super::Work;
 use super::fields::size_of;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use ottla_protocol::records::record::Record;
 
-use crate::schema::branches::{Branches, RecordBranches};
+use crate::branches::{Branches, RecordBranches};
 
 /// The names that a query looks up in whole objects: by `in`, by an index, or in a loop.
 #[derive(Default)]
@@ -69,9 +69,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::schema::content::{Content, Resolved, SchemaKey};
-    use crate::schema::decoder::{Decoder, Wanted};
-    use crate::schema::model::Selection;
+    use crate::content::{Content, Resolved, SchemaKey};
+    use crate::decoder::{Decoder, Wanted};
+    use crate::model::Selection;
     use crate::search::{Candidate, Query, Verdict};
 
     const SCHEMA: &str = r#"["int", "long", "string", "bytes",

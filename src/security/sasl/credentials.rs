@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ottla_base::env::kerberos::Identity;
 use ottla_base::types::cold::ColdCollect;
-use ottla_config::config::layers::Layers;
+use ottla_config::layers::Layers;
 
 use super::jaas::{JaasFile, Kind, Module};
 use super::lookup::Lookup;

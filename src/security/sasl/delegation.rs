@@ -3,7 +3,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use ottla_config::config::layers::Layers;
+use ottla_config::layers::Layers;
 use ottla_protocol::messages::delegation_token_record::DelegationTokenRecord;
 use ring::hmac;
 

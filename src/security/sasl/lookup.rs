@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use ottla_config::config::layers::Layers;
-use ottla_config::config::per_listener;
-use ottla_config::config::sasl::JAAS_FILE;
+use ottla_config::layers::Layers;
+use ottla_config::per_listener;
+use ottla_config::tables::sasl::JAAS_FILE;
 
 use super::jaas::{JaasFile, Kind, Module};
 use super::{Mechanism, SettingError};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use ottla_config::config::layers::Layers;
-use ottla_config::config::sasl::FIRST_USERS;
+use ottla_config::layers::Layers;
+use ottla_config::tables::sasl::FIRST_USERS;
 use ottla_protocol::messages::MetadataRecord;
 use ottla_protocol::messages::user_scram_credential_record::UserScramCredentialRecord;
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use ottla_base::env::kerberos::Identity;
 use ottla_base::types::cold::ColdCollect;
-use ottla_config::config::layers::Layers;
-use ottla_config::config::option::split_list;
+use ottla_config::layers::Layers;
+use ottla_config::option::split_list;
 
 use super::jaas::{JaasFile, Kind, Module};
 use super::jwt::Expected;
@@ -187,7 +187,7 @@ pub(super) fn identity(module: &Module) -> Identity {
 
 #[cfg(test)]
 mod tests {
-    use ottla_config::config::layers::{Origin, Setting};
+    use ottla_config::layers::{Origin, Setting};
 
     use super::*;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use ottla_base::types::cold::ColdSort;
-use ottla_config::config::layers::Layers;
-use ottla_config::config::option::split_list;
+use ottla_config::layers::Layers;
+use ottla_config::option::split_list;
 use rustls::crypto::ring::ALL_CIPHER_SUITES;
 use rustls::version::{TLS12, TLS13};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
@@ -99,7 +99,7 @@ impl TlsSettings {
     ) -> Result<TlsSettings, TlsError> {
         let settings = TlsSettings::read(&|key| match key {
             "ssl.client.auth" if has_login => layers.prefixed(listener, key),
-            _ if ottla_config::config::per_listener::option(key).is_none() => None,
+            _ if ottla_config::per_listener::option(key).is_none() => None,
             _ => layers.of_listener(listener, key),
         })?;
         TlsSettings::unambiguous(settings)
@@ -117,7 +117,7 @@ impl TlsSettings {
         };
         let settings = TlsSettings::read(&|key| match key {
             "ssl.client.auth" => layers.prefixed(listener, key),
-            _ if ottla_config::config::per_listener::option(key).is_none() => None,
+            _ if ottla_config::per_listener::option(key).is_none() => None,
             _ if is_own(key) => layers.of_listener(listener, key),
             _ => layers.prefixed(listener, key).or_else(|| layers.of_listener(model, key)),
         })?;

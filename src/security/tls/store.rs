@@ -4,7 +4,7 @@
 //! No error has any of the content, since whoever may change a path over the wire could read files that way.
 
 use ottla_base::types::cold::ColdSort;
-use ottla_config::config::encoding;
+use ottla_config::sources::encoding;
 use p12_keystore::Pkcs12Archive;
 use p12_keystore::error::Error as Pkcs12Error;
 use rustls::pki_types::CertificateDer;

@@ -3,8 +3,8 @@
 use ottla_admin::options::effect::{TopicChange, questions_about_defaults};
 use ottla_admin::options::{self, Changes, Resource, Source};
 use ottla_base::types::cold::ColdSort;
-use ottla_config::config::alter::ResourceType;
-use ottla_config::config::unit::Unit;
+use ottla_config::checks::alter::ResourceType;
+use ottla_config::values::unit::Unit;
 use serde::{Deserialize, Serialize};
 
 use super::cluster::Cluster;

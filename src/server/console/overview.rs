@@ -9,7 +9,7 @@ use ottla_admin::join_all;
 use ottla_admin::words::plural;
 use ottla_base::env::erased::Boxed;
 use ottla_broker::api::console::{Answer, Call};
-use ottla_broker::broker::console::{SAMPLE_INTERVAL, Sample};
+use ottla_broker::metrics::console::{SAMPLE_INTERVAL, Sample};
 use ottla_metadata::topic::Topic;
 use ottla_protocol::error::ErrorCode;
 use serde::Serialize;

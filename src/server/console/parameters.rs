@@ -1,7 +1,7 @@
 //! The query of a URL. A parameter that the route does not read is reported: with an error if it looks like a
 //! mistake, so that a mistyped filter selects nothing, and else with a warning, since clients and proxies add their own.
 
-use ottla_config::config::suggest::distance;
+use ottla_config::suggest::distance;
 use serde::de::{self, DeserializeOwned, Deserializer, Visitor};
 
 use super::problem::{Outcome, Problem};

@@ -1,7 +1,7 @@
 //! Why a request of the console failed: a status, and one line for its user.
 
 use hyper::StatusCode;
-use ottla_client::client::CallError;
+use ottla_client::CallError;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::wire::Text;
 use ottla_security::budget::Limit;

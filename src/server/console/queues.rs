@@ -7,7 +7,7 @@ use ottla_admin::join_all;
 use ottla_admin::options::Resource;
 use ottla_admin::queues::letters::Letters;
 use ottla_admin::queues::{self, Counts, Gap, PartitionStatus};
-use ottla_config::config::alter::ResourceType;
+use ottla_config::checks::alter::ResourceType;
 use serde::Serialize;
 
 use super::Boxed;

@@ -11,16 +11,16 @@ use ottla_base::types::cold::ColdCollect;
 use ottla_broker::api::console::scan::decoding::DecodedField;
 use ottla_broker::api::console::scan::transactions::TransactionState;
 use ottla_broker::api::console::scan::{Field, Found};
-use ottla_client::client::fetch::{EARLIEST, LATEST};
-use ottla_client::client::offsets::Position;
-use ottla_client::client::partitioner::partition_of;
+use ottla_client::fetch::{EARLIEST, LATEST};
+use ottla_client::offsets::Position;
+use ottla_client::partitioner::partition_of;
 use ottla_protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
 use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 use ottla_protocol::records::record::Header;
 use ottla_protocol::wire::{Records, Text};
-use ottla_schema::schema::frame::Part;
+use ottla_schema::frame::Part;
 use serde::{Deserialize, Serialize};
 
 use super::cluster::{CHANGE_MS, Cluster, Leaders, Place};

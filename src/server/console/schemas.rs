@@ -5,9 +5,9 @@ use ottla_admin::schemas::review::{self, Line, Review, Version};
 use ottla_admin::schemas::{self, Registry};
 use ottla_base::env::erased::Boxed;
 use ottla_broker::api::console::{Answer, Call};
-use ottla_schema::schema::Format;
-use ottla_schema::schema::content::Content;
-use ottla_schema::schema::rest::{self, Error, Reply, code};
+use ottla_schema::Format;
+use ottla_schema::content::Content;
+use ottla_schema::rest::{self, Error, Reply, code};
 use serde::{Deserialize, Serialize};
 
 use super::cluster::Cluster;

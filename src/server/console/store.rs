@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ottla_admin::join_all;
 use ottla_broker::api::console::{Answer, Call};
 use ottla_broker::tiers::tiering::usage::{BackupStatus, Usage};
-use ottla_client::client::CallError;
+use ottla_client::CallError;
 use ottla_protocol::error::ErrorCode;
 use serde::Serialize;
 

@@ -8,9 +8,9 @@ use ottla_admin::options::Resource;
 use ottla_admin::topics::{self, Creation};
 use ottla_admin::{offsets, safeguards};
 use ottla_base::types::cold::ColdSort;
-use ottla_client::client::fetch::{EARLIEST, LATEST};
-use ottla_client::client::offsets::Isolation;
-use ottla_config::config::alter::ResourceType;
+use ottla_client::fetch::{EARLIEST, LATEST};
+use ottla_client::offsets::Isolation;
+use ottla_config::checks::alter::ResourceType;
 use ottla_protocol::messages::create_partitions_request::{
     CreatePartitionsRequest, CreatePartitionsTopic,
 };

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use hyper::StatusCode;
 use ottla_admin::words::plural;
-use ottla_client::client::fetch::EARLIEST;
-use ottla_client::client::offsets::Position;
+use ottla_client::fetch::EARLIEST;
+use ottla_client::offsets::Position;
 use ottla_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };

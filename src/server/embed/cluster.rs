@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ottla_base::types::Uuid;
-use ottla_config::config::builder::ExpectedCluster;
+use ottla_config::sources::builder::ExpectedCluster;
 use ottla_storage::directory::meta_properties::{self, MetaProperties};
 
 use super::error::Error;

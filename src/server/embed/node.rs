@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use ottla_config::config::builder::StartupConfig;
+use ottla_config::sources::builder::StartupConfig;
 
 use super::error::Error;
 use super::process::{Event, Process};
 use super::resources::{DataDir, ReservedPort};
 use super::settings::{Settings, log_dirs};
-use crate::server::monitor::WebAddresses;
+use crate::monitor::WebAddresses;
 
 /// While several nodes start, each is waited for in turn for so long. So the failure of any is seen at once.
 const WAIT_SLICE: Duration = Duration::from_millis(10);

@@ -9,14 +9,14 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use ottla_base::env::Env;
-use ottla_config::config::builder::StartupConfig;
+use ottla_config::sources::builder::StartupConfig;
 use ottla_os::embedded::EmbeddedRuntime;
 use tokio::sync::oneshot;
 
 use super::error::Error;
 use super::run_supervised_node;
-use crate::server::monitor::{Supervisor, WebAddresses};
-use crate::server::node::Ready;
+use crate::monitor::{Supervisor, WebAddresses};
+use crate::node::Ready;
 
 /// Dropping it kills the node.
 pub(super) struct Process {

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ottla_base::warn;
-use ottla_config::config::builder::{ConfigBuilder, StartupConfig};
-use ottla_config::config::layers::Origin;
-use ottla_config::config::schemas;
+use ottla_config::layers::Origin;
+use ottla_config::sources::builder::{ConfigBuilder, StartupConfig};
+use ottla_config::values::schemas;
 
 use super::error::Error;
 use super::resources::ReservedPort;

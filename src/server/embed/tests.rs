@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ottla_base::types::Offset;
-use ottla_client::client::consumer::Consumer;
-use ottla_client::client::producer::{Producer, ProducerOptions};
-use ottla_client::client::{Client, ClientOptions};
+use ottla_client::consumer::Consumer;
+use ottla_client::producer::{Producer, ProducerOptions};
+use ottla_client::{Client, ClientOptions};
 use ottla_os::TokioEnv;
 use ottla_protocol::records::build::NewRecord;
 use tokio::runtime::Handle;
@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 use super::run_node;
 use super::settings::Settings;
-use crate::server::node::Ready;
+use crate::node::Ready;
 
 /// Starts the node, appends `value`, reads `count` records, and stops the node.
 async fn append_and_read(dir: &Path, value: Bytes, count: usize) -> Vec<Bytes> {

@@ -12,7 +12,7 @@ use ottla_base::env::erased::DynEnv;
 use ottla_base::env::erased::net::DynConn;
 use ottla_base::env::net::{Conn, TlsServer};
 use ottla_broker::api::offloaded::poll_offloaded;
-use ottla_broker::broker::tls::{HTTP, NodeTls};
+use ottla_broker::tls::{HTTP, NodeTls};
 use ottla_metadata::authorizer::Authorizer;
 use ottla_security::budget::{Budget, Spender};
 

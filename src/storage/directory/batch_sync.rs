@@ -7,7 +7,7 @@ use ottla_base::env::Env;
 use ottla_base::env::disk::{Disk, File, Open};
 use ottla_base::env::erased::DynEnv;
 use ottla_base::env::erased::disk::{DynDisk, DynFile};
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
 
 use crate::log::flush_batch::FlushBatch;
 use crate::log::parallel::try_each;

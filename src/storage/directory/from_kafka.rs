@@ -162,8 +162,8 @@ mod tests {
     use std::fs;
 
     use ottla_base::types::Offset;
-    use ottla_config::config::builder::{ConfigBuilder, ExpectedCluster};
-    use ottla_config::config::layers::Origin;
+    use ottla_config::layers::Origin;
+    use ottla_config::sources::builder::{ConfigBuilder, ExpectedCluster};
 
     use super::*;
     use crate::directory::files::tests::world;

@@ -7,7 +7,7 @@ use std::io::{self, IoSlice};
 
 use ottla_base::env::disk::File;
 use ottla_base::env::{Branches, Env, FileOf};
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
 use ottla_base::types::{LeaderEpoch, Offset};
 use ottla_protocol::records::batch::{Batch, BatchError, BatchHeader, HEADER_BYTES};
 

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use ottla_base::env::disk::{Disk, File};
 use ottla_base::env::{Env, FileOf};
+use ottla_base::limits::bound::Bound;
 use ottla_base::types::Offset;
-use ottla_base::types::bound::Bound;
 use serde::{Deserialize, Serialize};
 
 use crate::log::Log;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::disk::Disk;
+use ottla_base::limits::bound::Bound;
 use ottla_base::types::Offset;
-use ottla_base::types::bound::Bound;
 use ottla_base::warn;
 
 use crate::log::partition_metadata::PARTITION_METADATA_FILE;

@@ -24,8 +24,8 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use ottla_base::env::disk::{Disk, Open};
 use ottla_base::env::{Branches, Env, FileOf};
+use ottla_base::limits::bound::Work;
 use ottla_base::types::Offset;
-use ottla_base::types::bound::Work;
 
 use crate::log::segment::{FileKind, segment_path};
 

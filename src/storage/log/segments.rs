@@ -8,8 +8,8 @@ use std::sync::{Arc, OnceLock};
 
 use ottla_base::env::disk::{Disk, File, Open};
 use ottla_base::env::{Branches, Env, FileOf};
+use ottla_base::limits::bound::Bound;
 use ottla_base::types::Offset;
-use ottla_base::types::bound::Bound;
 use ottla_protocol::records::batch::BatchHeader;
 
 use crate::log::active_segment::ActiveSegment;

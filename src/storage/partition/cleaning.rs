@@ -11,7 +11,7 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::env::probe::CleaningRules;
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
 use tokio::sync::OwnedRwLockReadGuard;
 
 use crate::directory::reserve::ReserveUse;

@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use ottla_base::env::Branches;
 use ottla_base::env::erased::DynEnv;
+use ottla_base::limits::bound::Bound;
 use ottla_base::types::Offset;
-use ottla_base::types::bound::Bound;
 use serde::{Deserialize, Serialize};
 
 use crate::log::patch::{Excerpt, PatchRules};

@@ -8,7 +8,7 @@ use ottla_base::env::erased::DynEnv;
 use ottla_base::env::probe::{Cause, CleaningRules, Event, RetentionRules};
 use ottla_base::error;
 use ottla_base::types::{LeaderEpoch, Offset, TopicId};
-use ottla_config::config::topic::TopicConfig;
+use ottla_config::tables::topic::TopicConfig;
 use ottla_protocol::records::batch::BatchHeader;
 
 use crate::log::append::{AppendError, AppendInfo};

@@ -12,7 +12,7 @@ use ottla_base::env::clock::Clock;
 use ottla_base::env::disk::File;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::env::{Branches, Env};
-use ottla_base::types::bound::Work;
+use ottla_base::limits::bound::Work;
 use ottla_base::types::{LeaderEpoch, NodeId, Offset};
 
 use super::tier::TieredRead;

@@ -11,7 +11,7 @@ use ottla_base::env::disk::File;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::env::probe::Cause;
 use ottla_base::types::{LeaderEpoch, Offset};
-use ottla_config::config::topic::TopicConfig;
+use ottla_config::tables::topic::TopicConfig;
 use tokio::sync::{OwnedMutexGuard, OwnedRwLockReadGuard};
 
 use crate::directory::disk_errors::Remedy;

@@ -9,8 +9,8 @@
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, MutexGuard};
 
-use ottla_base::types::work_count::WorkCount;
-use ottla_config::config::topic::TopicConfig;
+use ottla_base::limits::work_count::WorkCount;
+use ottla_config::tables::topic::TopicConfig;
 
 use super::gauges::Gauges;
 use crate::log::Log;

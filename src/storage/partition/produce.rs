@@ -8,7 +8,7 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::types::{LeaderEpoch, Offset, ProducerId, ProducerIdAndEpoch, VerificationGuard};
-use ottla_config::config::topic::TopicConfig;
+use ottla_config::tables::topic::TopicConfig;
 use ottla_protocol::records::batch::Batch;
 use ottla_protocol::records::validate::ValidationError;
 

@@ -15,7 +15,7 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::disk::Disk;
 use ottla_base::env::erased::DynEnv;
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
 use ottla_base::types::{Instant, Offset};
 use tokio::sync::OwnedRwLockReadGuard;
 

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::env::{Branches, Env};
+use ottla_base::limits::bound::Bound;
 use ottla_base::types::Offset;
-use ottla_base::types::bound::Bound;
 
 use crate::directory::offset_checkpoint::CheckpointOffsets;
 use crate::log::Log;

@@ -14,7 +14,7 @@
 use std::time::Duration;
 
 use ottla_base::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset};
-use ottla_config::config::topic::TopicConfig;
+use ottla_config::tables::topic::TopicConfig;
 use ottla_metadata::topic::PartitionRegistration;
 use serde::{Deserialize, Serialize};
 

@@ -11,7 +11,7 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::disk::File;
 use ottla_base::env::erased::DynEnv;
-use ottla_base::types::bound::{Bound, Branch};
+use ottla_base::limits::bound::{Bound, Branch};
 use ottla_base::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset};
 use ottla_protocol::records::batch::Batch;
 

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use ottla_base::env::disk::File;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::env::{Branches, Env};
-use ottla_base::types::bound::{Bound, Work};
+use ottla_base::limits::bound::{Bound, Work};
 use ottla_base::types::{LeaderEpoch, Offset};
-use ottla_config::config::topic::TopicConfig;
+use ottla_config::tables::topic::TopicConfig;
 use ottla_protocol::records::batch::{Batch, BatchHeader};
 
 use crate::log::epochs::LeaderEpochs;

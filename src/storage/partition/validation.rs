@@ -6,8 +6,8 @@
 
 use bytes::Bytes;
 use ottla_base::env::clock::Clock;
-use ottla_config::config::topic::TopicConfig;
-use ottla_config::config::value::{CompressionType, TimestampType};
+use ottla_config::tables::topic::TopicConfig;
+use ottla_config::values::{CompressionType, TimestampType};
 use ottla_protocol::records::batch::{self, Batch};
 use ottla_protocol::records::compression::{Codec, Compression};
 use ottla_protocol::records::validate::{

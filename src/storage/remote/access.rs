@@ -3,9 +3,9 @@
 //! **Invariant.** The keys for a cluster's own store are never sent to another endpoint, or another kind of cloud.
 
 use ottla_base::env::store::{StoreCredentials, StoreOptions};
-use ottla_config::config::broker::BrokerConfig;
-use ottla_config::config::layers::Layers;
-use ottla_config::config::store::{CredentialSource, SecretKey, StoreEndpoint};
+use ottla_config::layers::Layers;
+use ottla_config::tables::broker::BrokerConfig;
+use ottla_config::values::store::{CredentialSource, SecretKey, StoreEndpoint};
 
 pub(super) struct StoreAccess {
     own_url: Option<String>,
@@ -111,7 +111,7 @@ fn scheme(url: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use ottla_config::config::store::StoreUrl;
+    use ottla_config::values::store::StoreUrl;
 
     use super::*;
 

@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use ottla_base::limits::bound::Bound;
 use ottla_base::types::Offset;
-use ottla_base::types::bound::Bound;
 use ottla_protocol::records;
 use ottla_protocol::records::batch::{Batch, BatchHeader};
 use serde::{Deserialize, Serialize};

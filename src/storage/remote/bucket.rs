@@ -12,10 +12,10 @@ use ottla_base::env::erased::DynEnv;
 use ottla_base::env::store::{
     ListedPage, ObjectVersion, PutCondition, Store, StoreCall, StoreError, StoreOptions,
 };
+use ottla_base::limits::bound::Bound;
 use ottla_base::metrics::Counter;
-use ottla_base::types::bound::Bound;
-use ottla_config::config::broker::BrokerConfig;
-use ottla_config::config::layers::Layers;
+use ottla_config::layers::Layers;
+use ottla_config::tables::broker::BrokerConfig;
 use tokio::sync::OnceCell;
 
 use super::access::StoreAccess;

@@ -430,7 +430,7 @@ impl Bucket {
 mod tests {
     use ottla_base::env::erased::DynEnv;
     use ottla_base::env::store::PutCondition;
-    use ottla_config::config::broker::BrokerConfig;
+    use ottla_config::tables::broker::BrokerConfig;
     use ottla_os::TokioEnv;
 
     use super::*;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{LeaderEpoch, Offset, TopicIdPartition};
-use ottla_config::config::lifetimes::Lifetimes;
+use ottla_config::checks::lifetimes::Lifetimes;
 use ottla_metadata::image::{MetadataImage, Provenance};
 use ottla_metadata::image_writer;
 use ottla_metadata::record::{self, MetadataVersion};

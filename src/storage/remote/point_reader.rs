@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use ottla_base::env::Branches;
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{LeaderEpoch, Offset, TopicIdPartition};
 use ottla_metadata::image::MetadataImage;

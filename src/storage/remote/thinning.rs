@@ -17,7 +17,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ottla_base::env::Branches;
 use ottla_base::env::store::ObjectVersion;
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{Offset, TopicIdPartition};
 use ottla_protocol::records::batch::Batch;
@@ -293,7 +293,7 @@ mod tests {
     use ottla_base::env::erased::DynEnv;
     use ottla_base::env::store::PutCondition;
     use ottla_base::types::TopicId;
-    use ottla_config::config::broker::BrokerConfig;
+    use ottla_config::tables::broker::BrokerConfig;
     use ottla_metadata::image::MetadataImage;
     use ottla_os::TokioEnv;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ottla_base::env::store::{PutCondition, StoreError};
 use ottla_base::env::{Branches, Env};
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
 use ottla_protocol::records::batch::Batch;
 use tokio::sync::{Semaphore, oneshot};
 

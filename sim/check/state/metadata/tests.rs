@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use ottla_base::env::disk::Open;
 use ottla_base::types::IncarnationId;
-use ottla_controller::controller::bootstrap::default_metadata_version;
+use ottla_controller::bootstrap::default_metadata_version;
 use ottla_metadata::record::encode;
 use ottla_metadata::topic::{PartitionRegistration, Topic};
 use ottla_protocol::messages::MetadataRecord;

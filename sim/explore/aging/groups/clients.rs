@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use ottla_base::types::Uuid;
-use ottla_client::client::group::assignor::{RANGE, encode_subscription};
+use ottla_client::group::assignor::{RANGE, encode_subscription};
 use ottla_coordinator::group::GroupResponse;
 use ottla_coordinator::group::assigned::membership::{HeartbeatClient, JOIN, LEAVE};
 use ottla_coordinator::group::assigned::reconcile::{

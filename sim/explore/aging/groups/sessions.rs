@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ottla_client::client::group::assignor::decode_subscription;
+use ottla_client::group::assignor::decode_subscription;
 use ottla_coordinator::group::assigned::reconcile::{PartitionSet, partition_set};
 use ottla_coordinator::group::consumer::assignor::Assignor;
 use ottla_coordinator::group::kind::GroupKind;

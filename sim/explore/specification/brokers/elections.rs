@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use ottla_base::types::NodeId;
-use ottla_controller::controller::sessions::Presence::{self, Absent, Expected, Present};
+use ottla_controller::sessions::Presence::{self, Absent, Expected, Present};
 use ottla_metadata::topic::{LeaderRecoveryState, PartitionRegistration};
 
 use super::BROKERS;

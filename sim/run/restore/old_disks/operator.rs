@@ -11,8 +11,8 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::types::TopicIdPartition;
-use ottla_client::client::fetch::{EARLIEST, FetchOptions};
-use ottla_client::client::{Client, ClientOptions, Topic};
+use ottla_client::fetch::{EARLIEST, FetchOptions};
+use ottla_client::{Client, ClientOptions, Topic};
 use ottla_protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };

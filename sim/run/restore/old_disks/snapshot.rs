@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use ottla_base::types::Offset;
-use ottla_config::config::store::STORE_ID;
+use ottla_config::values::store::STORE_ID;
 use ottla_metadata::image::ConfigResource;
 use ottla_sim_check::state::{StateChecker, image};
 use ottla_sim_plan::{DATA_DIR, Plan};

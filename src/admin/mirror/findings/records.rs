@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use ottla_client::client::fetch::EARLIEST;
-use ottla_client::client::offsets::Isolation;
+use ottla_client::fetch::EARLIEST;
+use ottla_client::offsets::Isolation;
 
 use super::{Finding, Moment, Survey};
 use crate::cluster::PartitionId;

@@ -8,13 +8,13 @@ use std::ops::Range;
 use std::time::Duration;
 
 use ottla_base::types::Instant;
-use ottla_client::client::CallError;
-use ottla_client::client::fetch::{EARLIEST, LATEST};
-use ottla_client::client::offsets::Isolation;
+use ottla_client::CallError;
+use ottla_client::fetch::{EARLIEST, LATEST};
+use ottla_client::offsets::Isolation;
 use ottla_protocol::records::batch::Batch;
 use ottla_protocol::records::record::Record;
-use ottla_schema::schema::content::SchemaKey;
-use ottla_schema::schema::frame::{Frame, Part};
+use ottla_schema::content::SchemaKey;
+use ottla_schema::frame::{Frame, Part};
 
 use super::Finding;
 use crate::mirror::layout::{Place, Topics};
@@ -190,7 +190,7 @@ async fn check_part(
     Ok(Some(if is_certain { Finding::loses(text) } else { Finding::differs(text) }))
 }
 
-fn no_registry(error: ottla_schema::schema::rest::Error) -> Failed {
+fn no_registry(error: ottla_schema::rest::Error) -> Failed {
     Step::ReadCopy.failed(Error::Conflict(format!("the registry of this cluster: {error}")))
 }
 

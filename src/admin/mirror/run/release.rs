@@ -8,8 +8,8 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use ottla_base::types::{Instant, TopicIdPartition};
-use ottla_client::client::fetch::LATEST;
-use ottla_client::client::offsets::Isolation;
+use ottla_client::fetch::LATEST;
+use ottla_client::offsets::Isolation;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::records::batch::Batch;
 

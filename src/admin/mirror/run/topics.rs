@@ -5,8 +5,8 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use ottla_base::types::Instant;
-use ottla_client::client::fetch::LATEST;
-use ottla_client::client::offsets::Isolation;
+use ottla_client::fetch::LATEST;
+use ottla_client::offsets::Isolation;
 
 use super::{Event, Job, Mirror, Warnings};
 use crate::mirror::creation;

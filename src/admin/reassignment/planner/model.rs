@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ottla_base::types::steps;
+use ottla_base::limits::steps;
 
 use super::{Broker, Placement, Role};
 

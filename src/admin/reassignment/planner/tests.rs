@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ottla_base::types::steps;
+use ottla_base::limits::steps;
 use proptest::collection::vec;
 use proptest::prelude::{Just, Strategy, any};
 use proptest::proptest;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use ottla_schema::schema::Format;
-use ottla_schema::schema::content::SchemaKey;
-use ottla_schema::schema::rest::{Call, Error, Method, code, escaped, members};
+use ottla_schema::Format;
+use ottla_schema::content::SchemaKey;
+use ottla_schema::rest::{Call, Error, Method, code, escaped, members};
 
 use super::{Imported, Place, named, read_all};
 use crate::schemas::{Entry, Registry, ask_for_body, entry, path_of, subjects, unreadable};

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::disk::DynFile;
-use ottla_base::types::work_count::WorkCount;
+use ottla_base::limits::work_count::WorkCount;
 use ottla_base::types::{Instant, LeaderEpoch, NodeId, Offset, TopicIdPartition};
 use ottla_metadata::image::MetadataImage;
 use ottla_metadata::topic::Topic;
@@ -39,10 +39,10 @@ use ottla_storage::partition::watch::{PartitionWatch, Watched};
 use self::limits::{FetchLimits, TopicCheck, may_replicate};
 use self::order::Turn;
 use crate::api::RequestContext;
-use crate::broker::fetch_sessions::{
+use crate::fetches::fetch_sessions::{
     FetchSession, PartitionKey, PartitionOutcome, Place, Reader, RequestedPartition, TopicKey,
 };
-use crate::broker::suspended_fetches::{FetchMemory, UnansweredFetch};
+use crate::fetches::suspended_fetches::{FetchMemory, UnansweredFetch};
 use crate::tiers::tiering::Tiering;
 use crate::tiers::tiering::read::RemoteRecords;
 use crate::to_code::ToCode;

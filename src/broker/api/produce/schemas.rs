@@ -8,16 +8,16 @@ use std::sync::Arc;
 
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_base::types::bound::Bound;
-use ottla_config::config::schemas::{NameStrategy, SchemaRules, ValidationMode};
+use ottla_base::limits::bound::Bound;
+use ottla_config::values::schemas::{NameStrategy, SchemaRules, ValidationMode};
 use ottla_protocol::api::ApiKey;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::produce_response::BatchIndexAndErrorMessage;
 use ottla_protocol::records::batch::Batch;
 use ottla_protocol::wire::Text;
-use ottla_schema::schema::content::{Resolved, SchemaKey};
-use ottla_schema::schema::rest::Error;
-use ottla_schema::schema::validation::{self, Lookup, Report};
+use ottla_schema::content::{Resolved, SchemaKey};
+use ottla_schema::rest::Error;
+use ottla_schema::validation::{self, Lookup, Report};
 use ottla_security::acl::Operation;
 use ottla_storage::partition::Partition;
 

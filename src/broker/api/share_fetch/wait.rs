@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
 use ottla_base::types::{Instant, TopicIdPartition};
 use ottla_coordinator::delivery::window::acquire::Demand;
 use ottla_metadata::authorizer::Access;

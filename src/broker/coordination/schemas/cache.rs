@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use ottla_base::types::Instant;
-use ottla_schema::schema::content::{Resolved, SchemaKey};
+use ottla_schema::content::{Resolved, SchemaKey};
 
 /// After this time the registry is asked again, so a deletion counts on all nodes.
 const FRESH_FOR: Duration = Duration::from_secs(5);

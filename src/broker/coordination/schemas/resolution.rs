@@ -8,12 +8,12 @@ use ottla_admin::schemas::web::{self, WebRegistry};
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
-use ottla_config::config::schemas::{EXTERNAL_URL, TOPIC};
+use ottla_config::values::schemas::{EXTERNAL_URL, TOPIC};
 use ottla_coordinator::schemas::access;
 use ottla_metadata::authorizer::Access;
-use ottla_schema::schema::content::{Resolved, SchemaKey};
-use ottla_schema::schema::decoder::Source;
-use ottla_schema::schema::rest::{Error, code};
+use ottla_schema::content::{Resolved, SchemaKey};
+use ottla_schema::decoder::Source;
+use ottla_schema::rest::{Error, code};
 use ottla_security::acl::Operation;
 
 use super::cache::Cached;

@@ -5,7 +5,7 @@ use ottla_storage::log::cleaner::CleanError;
 use ottla_storage::log::patch::PatchError;
 use ottla_storage::partition::corruption::Survey;
 use ottla_storage::partition::repair::RepairError;
-use ottla_storage::storage::replicas::HostedPartition;
+use ottla_storage::replicas::table::HostedPartition;
 
 use super::BatchRepair;
 use super::sources::Sources;

@@ -8,7 +8,7 @@ use std::pin::Pin;
 
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
 use ottla_base::types::{NodeId, Offset, TopicIdPartition};
 use ottla_storage::log::patch::{Excerpt, Patch, PatchError, PatchRules};
 use ottla_storage::log::verify::Hole;

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use ottla_base::env::clock::Clock;
 use ottla_base::env::{Branches, Env};
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{Offset, TopicIdPartition};
 use ottla_base::{debug, warn};
-use ottla_client::client::CallError;
-use ottla_client::client::pool::Peer;
+use ottla_client::CallError;
+use ottla_client::pool::Peer;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::fetch_response::{FetchResponse, PartitionData};
 use ottla_protocol::messages::list_offsets_request::{

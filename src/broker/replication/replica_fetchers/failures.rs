@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ottla_base::types::retry_warning::RetryWarning;
+use ottla_base::limits::retry_warning::RetryWarning;
 use ottla_base::types::{Instant, TopicIdPartition};
 
 #[derive(Debug, Default)]

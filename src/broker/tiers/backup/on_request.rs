@@ -7,7 +7,7 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::Instant;
 use ottla_base::warn;
-use ottla_client::client::store::PointOutcome;
+use ottla_client::store::PointOutcome;
 use ottla_storage::remote::point::PointId;
 use tokio::sync::{Mutex, mpsc, oneshot};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
 use ottla_base::types::{Instant, LeaderEpoch, Offset};
 use ottla_storage::partition::Partition;
 use ottla_storage::partition::upload::LocalLog;

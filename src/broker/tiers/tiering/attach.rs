@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use ottla_base::env::Env;
 use ottla_base::types::{Offset, Uuid};
-use ottla_client::client::{CallError, check_error_code};
-use ottla_config::config::store::{COMPARE_RECORDS, STORE_ID};
+use ottla_client::{CallError, check_error_code};
+use ottla_config::values::store::{COMPARE_RECORDS, STORE_ID};
 use ottla_metadata::image::{ConfigResource, MetadataImage};
 use ottla_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,

@@ -10,7 +10,7 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::store::ObjectVersion;
 use ottla_base::types::{Instant, LeaderEpoch, Offset, TopicIdPartition};
-use ottla_config::config::topic::TopicConfig;
+use ottla_config::tables::topic::TopicConfig;
 use ottla_storage::partition::Partition;
 use ottla_storage::partition::gauges::Gauges;
 use ottla_storage::partition::tier::Tier;

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
 use ottla_base::types::{Instant, LeaderEpoch, TopicIdPartition};
-use ottla_config::config::store::RESTORE_SOURCES;
+use ottla_config::values::store::RESTORE_SOURCES;
 use ottla_storage::remote::bucket::{Bucket, RemoteError};
 use ottla_storage::remote::format::manifest_key;
 use ottla_storage::remote::identity::{IDENTITY_KEY, RESERVE_KEY, StoreIdentity};

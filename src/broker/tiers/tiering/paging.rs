@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ottla_base::env::Env;
 use ottla_base::env::store::PutCondition;
-use ottla_controller::controller::features::{OBJECT_STORE, OBJECT_STORE_PAGES};
+use ottla_controller::features::{OBJECT_STORE, OBJECT_STORE_PAGES};
 use ottla_storage::log::parallel::try_each;
 use ottla_storage::remote::deletion::KeptRevisions;
 use ottla_storage::remote::format::{Stored, folder_of};

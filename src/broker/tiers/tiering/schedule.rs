@@ -111,7 +111,7 @@ pub fn gap_expiry_ms(log: &LocalLog, seen_ms: i64) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use ottla_config::config::topic::TopicConfig;
+    use ottla_config::tables::topic::TopicConfig;
     use ottla_storage::log::retention::SegmentSummary;
     use ottla_storage::remote::manifest::RemoteSegment;
 

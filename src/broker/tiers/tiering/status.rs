@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
+use ottla_base::text::shell;
 use ottla_base::types::cold::ColdCollect;
-use ottla_base::types::shell;
-use ottla_client::client::store::Finding;
+use ottla_client::store::Finding;
 
 use crate::tiers::tiering::leader::LedManifest;
 use crate::tiers::tiering::{TierError, Tiering};

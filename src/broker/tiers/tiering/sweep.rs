@@ -10,7 +10,7 @@ use ottla_base::env::store::StoreError;
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{TopicId, TopicIdPartition};
 use ottla_base::warn;
-use ottla_client::client::CallError;
+use ottla_client::CallError;
 use ottla_storage::remote::bucket::{Bucket, RemoteCause, RemoteError, split_damage};
 use ottla_storage::remote::catalog::Catalog;
 use ottla_storage::remote::deletion::{KeptRevisions, PointRetention, Quarantine};

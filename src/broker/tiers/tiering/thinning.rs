@@ -2,7 +2,7 @@
 
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
 use ottla_storage::remote::bucket::{Bucket, RemoteError, split_damage};
 use ottla_storage::remote::catalog::Catalog;
 use ottla_storage::remote::deletion::Thinning;

@@ -9,8 +9,8 @@ use std::ops::Range;
 
 use ottla_base::env::clock::Clock;
 use ottla_base::env::{Branches, Env};
+use ottla_base::limits::bound::{Bound, Work};
 use ottla_base::types::Offset;
-use ottla_base::types::bound::{Bound, Work};
 use ottla_base::warn;
 use ottla_storage::log::parallel::try_each;
 use ottla_storage::partition::fetch::FetchError;

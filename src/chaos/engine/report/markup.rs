@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ottla_tools::escape::visible;
+use ottla_commands::escape::visible;
 
 use super::{Report, RunResult, Verdict};
 use crate::engine::narration;

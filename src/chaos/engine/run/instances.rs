@@ -5,7 +5,7 @@ use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
 use ottla_base::types::Instant;
-use ottla_tools::failure::Failure;
+use ottla_commands::failure::Failure;
 use rustix::process::Signal;
 
 use crate::engine::plan::Setup;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ottla_admin::words::{examples, plural};
-use ottla_tools::failure::Failure;
+use ottla_commands::failure::Failure;
 
 use super::{Ending, Output, Run, Stall};
 use crate::engine::narration;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use ottla_admin::words::{examples, plural};
 use ottla_os::TokioEnv;
-use ottla_tools::escape::quoted;
-use ottla_tools::failure::Failure;
+use ottla_commands::escape::quoted;
+use ottla_commands::failure::Failure;
 
 use super::show;
 use super::trial::{add_hazards, note_changing_fields};

@@ -2,7 +2,7 @@
 
 use ottla_admin::words::examples;
 use ottla_os::TokioEnv;
-use ottla_tools::failure::Failure;
+use ottla_commands::failure::Failure;
 
 use super::show;
 use crate::engine::baseline::Baseline;

@@ -9,8 +9,8 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::NodeId;
 use ottla_base::warn;
-use ottla_client::client::CallError;
-use ottla_client::client::pool::{Address, Peer};
+use ottla_client::CallError;
+use ottla_client::pool::{Address, Peer};
 use ottla_protocol::api::ApiKey;
 
 use crate::quorum::driver::{Replica, Shared};

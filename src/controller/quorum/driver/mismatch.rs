@@ -11,7 +11,7 @@ use ottla_base::env::clock::Clock;
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{Instant, LeaderEpoch, NodeId, Offset};
 use ottla_base::warn;
-use ottla_client::client::pool::Peer;
+use ottla_client::pool::Peer;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::describe_cluster_request::DescribeClusterRequest;
 use ottla_protocol::records::batch::Batch;

@@ -6,7 +6,7 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::types::{LeaderEpoch, NodeId, Offset};
-use ottla_client::client::pool::Address;
+use ottla_client::pool::Address;
 use ottla_protocol::messages::describe_cluster_request::DescribeClusterRequest;
 use ottla_protocol::records::build::{BatchBuilder, BatchOptions};
 use ottla_protocol::records::control::ControlType;

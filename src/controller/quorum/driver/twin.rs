@@ -6,7 +6,7 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::error;
 use ottla_base::types::Instant;
-use ottla_client::client::pool::Peer;
+use ottla_client::pool::Peer;
 
 use crate::quorum::driver::{Quorum, Replica};
 use crate::quorum::raft::Role;

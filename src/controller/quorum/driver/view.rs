@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ottla_base::types::{NodeId, Offset};
-use ottla_client::client::pool::{Address, Peer};
+use ottla_client::pool::{Address, Peer};
 use ottla_storage::directory::condition::DiskCondition;
 
 use crate::quorum::driver::{Quorum, Replica, Shared};

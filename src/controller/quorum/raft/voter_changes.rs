@@ -6,7 +6,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use ottla_base::types::address::format_address;
+use ottla_base::text::address::format_address;
 use ottla_base::types::{Instant, NodeId, Offset};
 
 use crate::quorum::raft::{Raft, Role};

@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ottla_base::types::{TopicId, TopicIdPartition, steps};
+use ottla_base::limits::steps;
+use ottla_base::types::{TopicId, TopicIdPartition};
 use ottla_metadata::image::MetadataImage;
 use ottla_protocol::messages::consumer_group_regular_expression_value::ConsumerGroupRegularExpressionValue as Resolved;
 use ottla_protocol::wire::Text;

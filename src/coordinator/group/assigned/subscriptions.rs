@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
 use std::sync::Arc;
 
-use ottla_base::types::{TopicId, steps};
+use ottla_base::limits::steps;
+use ottla_base::types::TopicId;
 use ottla_metadata::image::MetadataImage;
 use ottla_metadata::map::MapVersion;
 use ottla_metadata::topic::Topic;

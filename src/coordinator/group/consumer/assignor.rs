@@ -1,7 +1,7 @@
 //! Who gets which partitions: the assignors that the coordinator offers. Pure, and the same members with
 //! the same subscriptions get the same.
 
-use ottla_base::types::steps;
+use ottla_base::limits::steps;
 
 use crate::group::assigned::pools::{Pool, Subscriber, TopicSizes, pools};
 use crate::group::assigned::reconcile::PartitionSet;

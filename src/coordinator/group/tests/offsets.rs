@@ -1,4 +1,4 @@
-use ottla_base::types::steps;
+use ottla_base::limits::steps;
 
 use super::*;
 use crate::runtime::partition_of;

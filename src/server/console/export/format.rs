@@ -5,7 +5,7 @@ use std::iter::{from_fn, once};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use ottla_base::types::date;
+use ottla_base::text::date;
 use ottla_broker::api::console::scan::{Field, Found};
 use serde::Deserialize;
 use serde_json::json;

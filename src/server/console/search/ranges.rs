@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use ottla_admin::words::{examples, plural};
 use ottla_base::types::cold::ColdCollect;
 use ottla_broker::api::console::scan::Range;
-use ottla_client::client::fetch::LATEST;
-use ottla_client::client::offsets::Position;
+use ottla_client::fetch::LATEST;
+use ottla_client::offsets::Position;
 use ottla_protocol::wire::Text;
 
 use super::Search;

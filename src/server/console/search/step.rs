@@ -9,7 +9,7 @@ use ottla_base::env::erased::Boxed;
 use ottla_base::types::cold::{ColdCollect, ColdSort};
 use ottla_broker::api::console::scan::{Details, GROUPS_MAX, Range, ScanRequest, Scanned};
 use ottla_broker::api::console::{Answer, Call};
-use ottla_client::client::offsets::Position;
+use ottla_client::offsets::Position;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::wire::Text;
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use ottla_base::env::Env;
 use ottla_base::env::disk::File;
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
 
 use super::{DirectoryOffline, FLUSHING, Flushable, Phase, Shared, WRITE_BACK};
 use crate::directory::batch_sync::sync_batch;

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::disk::DynFile;
 use ottla_base::env::{Branches, Env};
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
 use ottla_base::types::{Offset, TopicIdPartition};
 
 use super::gathering::Flushed;

@@ -15,7 +15,7 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::disk::{Disk, File};
 use ottla_base::env::erased::disk::DynFile;
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
 
 use super::{DirectoryOffline, Flushable, Flusher, Phase, Queue, Shared, WRITE_BACK};
 use crate::directory::disk_errors::{DISK_FULL_RETRY_INTERVAL, Remedy};

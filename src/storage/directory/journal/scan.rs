@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
 use ottla_base::types::{DirectoryId, Offset, TopicIdPartition};
 
 use super::decision::{Found, Misplaced, Unreadable};

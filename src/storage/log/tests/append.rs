@@ -292,7 +292,7 @@ fn a_trim_of_all_records_ends_only_a_segment_that_is_worth_freeing() {
         for _ in 0..20 {
             assert_eq!(append_and_trim(100).await, 1);
         }
-        let large = ottla_base::types::bound::Bound::TrimmedSegmentBytes.in_production();
+        let large = ottla_base::limits::bound::Bound::TrimmedSegmentBytes.in_production();
         assert_eq!(append_and_trim(large).await, 1);
         assert_eq!(append_and_trim(100).await, 2);
         assert_eq!(append_and_trim(100).await, 2);

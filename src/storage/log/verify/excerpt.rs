@@ -4,8 +4,8 @@ use std::io;
 use std::ops::Range;
 
 use ottla_base::env::{Branches, Env};
+use ottla_base::limits::bound::Bound;
 use ottla_base::types::Offset;
-use ottla_base::types::bound::Bound;
 
 use super::{Piece, SegmentVerifier};
 use crate::log::patch::Excerpt;

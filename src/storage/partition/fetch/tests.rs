@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 
 use ottla_base::env::disk::Disk;
 use ottla_base::types::{DirectoryId, ProducerId, TopicId};
-use ottla_config::config::topic::TopicConfig;
+use ottla_config::tables::topic::TopicConfig;
 use ottla_metadata::topic::PartitionRegistration;
 use ottla_os::TokioEnv;
 use ottla_protocol::records::batch::Batch;

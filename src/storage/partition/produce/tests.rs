@@ -60,7 +60,7 @@ async fn leader_with_marker_at(start: Offset) -> Arc<Partition> {
 async fn the_append_time_is_that_of_the_append_whatever_the_clock_has_shown_before() {
     let partition = leader_with_marker_at(Offset(0)).await;
     let config = TopicConfig {
-        message_timestamp_type: ottla_config::config::value::TimestampType::LogAppendTime,
+        message_timestamp_type: ottla_config::values::TimestampType::LogAppendTime,
         ..TopicConfig::default()
     };
     let mut batch = BatchBuilder::new(BatchOptions::default());

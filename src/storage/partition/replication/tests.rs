@@ -2,7 +2,7 @@
 
 use ottla_base::env::erased::DynEnv;
 use ottla_base::types::{DirectoryId, TopicId};
-use ottla_config::config::topic::TopicConfig;
+use ottla_config::tables::topic::TopicConfig;
 use ottla_metadata::topic::PartitionRegistration;
 use ottla_os::TokioEnv;
 use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};

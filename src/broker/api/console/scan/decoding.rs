@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use ottla_metadata::authorizer::Access;
 use ottla_protocol::records::record::Record;
-use ottla_schema::schema::content::{Resolved, SchemaKey};
-use ottla_schema::schema::decoder::{Decoder, Missing, Source, Visible, Wanted};
-use ottla_schema::schema::frame::Part;
-use ottla_schema::schema::model::Selection;
+use ottla_schema::content::{Resolved, SchemaKey};
+use ottla_schema::decoder::{Decoder, Missing, Source, Visible, Wanted};
+use ottla_schema::frame::Part;
+use ottla_schema::model::Selection;
 use serde::{Deserialize, Serialize};
 
 use super::Field;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use ottla_client::client::aborted::AbortedTransactions;
+use ottla_client::aborted::AbortedTransactions;
 use ottla_protocol::messages::fetch_response::PartitionData;
 use ottla_protocol::records::batch::Batch;
 use serde::{Deserialize, Serialize};

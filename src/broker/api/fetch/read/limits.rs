@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ottla_base::env::Env;
-use ottla_base::types::bound::Bound;
+use ottla_base::limits::bound::Bound;
 use ottla_base::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicIdPartition};
-use ottla_config::config::listener::ListenerRole;
-use ottla_config::config::value::ReplicaSelector;
+use ottla_config::values::ReplicaSelector;
+use ottla_config::values::listener::ListenerRole;
 use ottla_metadata::authorizer::Access;
 use ottla_metadata::image::MetadataImage;
 use ottla_protocol::error::ErrorCode;
@@ -21,7 +21,7 @@ use ottla_storage::partition::replication::{FollowerDisk, FollowerId};
 
 use super::{PartitionRead, UNKNOWN};
 use crate::api::RequestContext;
-use crate::broker::fetch_sessions::{Reader, RequestedPartition, TopicKey};
+use crate::fetches::fetch_sessions::{Reader, RequestedPartition, TopicKey};
 use crate::to_code::ToCode;
 
 const READ_COMMITTED: i8 = 1;

@@ -12,7 +12,7 @@ use ottla_storage::partition::fetch::FetchParams;
 
 use super::limits::FetchLimits;
 use super::{ActivePartition, FetchRead, MISFITS_MAX, PartitionRead};
-use crate::broker::fetch_sessions::{FetchSession, RequestedPartition};
+use crate::fetches::fetch_sessions::{FetchSession, RequestedPartition};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Turn {

@@ -5,7 +5,8 @@ use std::cmp::Reverse;
 use std::collections::binary_heap::PeekMut;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 
-use ottla_base::types::{TopicId, TopicIdPartition, steps};
+use ottla_base::limits::steps;
+use ottla_base::types::{TopicId, TopicIdPartition};
 
 use crate::group::assigned::pools::{Pool, Subscriber};
 use crate::group::assigned::reconcile::PartitionSet;

@@ -1,6 +1,6 @@
 //! When the offsets of a consumer group expire.
 
-use ottla_config::config::store::RETENTION_PAUSED;
+use ottla_config::values::store::RETENTION_PAUSED;
 use ottla_metadata::image::{ConfigOverrides, ConfigResource};
 
 use super::*;

@@ -1,6 +1,6 @@
 //! Lookups and assignments that run beside the heartbeats, and what large groups cost.
 
-use ottla_base::types::steps;
+use ottla_base::limits::steps;
 
 use super::*;
 
