@@ -13,7 +13,7 @@ from pathlib import Path
 
 # What the simulator sees. The rest talks to a real terminal, disk or network.
 LAYERS = (
-    "broker/api", "broker/broker", "metadata/", "controller/", "coordinator/", "server/server",
+    "broker/", "metadata/", "controller/", "coordinator/", "server/connection", "server/listener", "server/login", "server/node",
     "storage/directory", "storage/log", "storage/partition",
 )
 # Their arguments are text for people, and are evaluated only when the log is on or an assertion fails.

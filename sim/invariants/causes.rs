@@ -56,7 +56,7 @@
 //!
 //! - `run/operator.rs`. Excused: A stop without the mark of a clean one. Cause: A call of this disk
 //!   has failed, its files are damaged, or the clocks have leaped during the stop.
-//! - `run/error_lines.rs`. Excused: An ERROR line. Cause: The node has met the `logging::cause` that
+//! - `run/error_lines.rs`. Excused: An ERROR line. Cause: The node has met the `cause` that
 //!   the line names, or a file was damaged in the run.
 //! - `check/strays.rs`. Excused: A stray log that stays. Cause: The metadata log has lost its
 //!   removal, the partition had no leader or an unclean election, or an earlier process renamed it.

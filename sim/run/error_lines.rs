@@ -1,13 +1,13 @@
 //! An ERROR line calls an operator, so it needs a cause (`ErrorLinesHaveCause`). This judges each
 //! such line of a node when it is logged.
 //!
-//! A line that names no `logging::cause` has none but damage. So a new line is checked by
+//! A line that names no `cause` has none but damage. So a new line is checked by
 //! default. After damage, and during the drills, no line is judged.
 
 use std::cell::RefCell;
 use std::fmt::{self, Write};
 
-use ottla_base::logging::cause;
+use ottla_base::cause;
 use ottla_sim_check::budget::Budget;
 use ottla_sim_invariants::{Invariant, Violation};
 use ottla_sim_plan::fault::{Class, Fault, Lasting};

@@ -1,4 +1,4 @@
-//! What every other crate stands on: the traits of the world, named numbers, counters and the log.
+//! What every other crate stands on: the traits of the world, named numbers and counters.
 //!
 //! The broker reaches the clock, the disk, the network, the object store, random numbers and tasks
 //! through one trait, `Env`. The crate `os` gives it the real ones. The simulator gives it a world
@@ -26,7 +26,7 @@
 //!    `limits/retry_warning` decides when endless retries warn. The bounds on one step of long work
 //!    (`limits/bound`) come through `Env`, so that a simulation can shrink them.
 //! 4. `metrics` has counters and histograms, and `metrics/exposition` their text for Prometheus.
-//! 5. `logging` has the macros that all crates log with.
+//! 5. `cause` names the faults that may explain an ERROR line of the log.
 //!
 //! # Example
 //!
@@ -50,13 +50,9 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 
+pub mod cause;
 pub mod env;
 pub mod limits;
-pub mod logging;
 pub mod metrics;
 pub mod text;
 pub mod types;
-
-/// What the log targets of this crate begin with.
-#[cfg(test)]
-const LOG_ROOT: &str = "ottla";

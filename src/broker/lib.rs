@@ -452,6 +452,3 @@ impl Broker {
         self.on_demand.create_missing_topics_for(caller, missing);
     }
 }
-
-/// What the log targets of this crate begin with.
-const LOG_ROOT: &str = "ottla";

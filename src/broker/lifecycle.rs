@@ -195,7 +195,7 @@ impl Broker {
         self.tiering.start();
         self.backup.start();
         if self.settings().config.log_retention_time_paused {
-            ottla_base::warn!(
+            tracing::warn!(
                 "retention by time is paused: unset log.retention.time.paused before the disks fill up"
             );
         }

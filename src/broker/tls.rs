@@ -12,7 +12,6 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::env::net::{TlsClient, TlsServer};
-use ottla_base::{info, warn};
 use ottla_client::security::{checksum_of, open_stores, reopen_stores};
 use ottla_config::layers::Layers;
 use ottla_config::per_listener::{self, is_same};
@@ -21,6 +20,7 @@ use ottla_config::tables::tls::is_tls_key;
 use ottla_security::principal::Principal;
 use ottla_security::tls::settings::{ClientAuth, TlsSettings};
 use ottla_security::tls::{Credentials, Reopened, TlsError, Validity};
+use tracing::{info, warn};
 
 /// The name of the HTTP listener here and in its options. Those of Kafka's listeners are in upper case.
 pub const HTTP: &str = "http";

@@ -10,10 +10,10 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use ottla_config::values::unit::duration;
-use ottla_os::TokioEnv;
 use ottla_commands::failure::Failure;
 use ottla_commands::signals::StopSignals;
+use ottla_config::values::unit::duration;
+use ottla_os::TokioEnv;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::input::InputFlags;

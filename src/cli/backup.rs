@@ -9,6 +9,12 @@ use ottla_base::env::store::StoreError;
 use ottla_base::text::date;
 use ottla_base::types::cold::ColdCollect;
 use ottla_client::store::{PointOutcome, backup_now};
+use ottla_commands::cluster::health::still_needed;
+use ottla_commands::failure::Failure;
+use ottla_commands::refusal::{CHECK_FAILED, NO_ANSWER, NOT_ALLOWED, NOT_FOUND, failed};
+use ottla_commands::session::{self, Flags, Session};
+use ottla_commands::table::{Printer, size};
+use ottla_commands::{output, progress};
 use ottla_os::TokioEnv;
 use ottla_server::restore::choice::{
     Choice, Points, Reporter, Selector, Wanted, lost_points, name_of,
@@ -16,12 +22,6 @@ use ottla_server::restore::choice::{
 use ottla_storage::remote::bucket::{RemoteCause, RemoteError};
 use ottla_storage::remote::identity::{IDENTITY_KEY, StoreIdentity};
 use ottla_storage::remote::point::{PointId, RestorePoint};
-use ottla_commands::cluster::health::still_needed;
-use ottla_commands::failure::Failure;
-use ottla_commands::refusal::{CHECK_FAILED, NO_ANSWER, NOT_ALLOWED, NOT_FOUND, failed};
-use ottla_commands::session::{self, Flags, Session};
-use ottla_commands::table::{Printer, size};
-use ottla_commands::{output, progress};
 use serde_json::json;
 
 use self::source::{Source, Store, choice_failure};

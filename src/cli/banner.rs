@@ -1,9 +1,9 @@
 //! What a terminal shows when the broker is ready: what listens where, where the data is, and a
 //! line to try.
 
+use ottla_commands::optimization::build_warning;
 use ottla_server::monitor::{HttpAddress, WebAddresses};
 use ottla_server::node::Ready;
-use ottla_commands::optimization::build_warning;
 
 /// Where the commands look for a broker by themselves.
 const DEFAULT_ADDRESS: &str = "localhost:9092";

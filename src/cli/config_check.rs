@@ -1,13 +1,13 @@
 //! `ottla config check`, which reads a configuration as the start of a node does.
 
 use ottla_base::env::erased::DynEnv;
-use ottla_config::describe::describe_broker;
-use ottla_config::layers::Source;
-use ottla_server::node::security;
 use ottla_commands::config::offline::Check;
 use ottla_commands::failure::Failure;
 use ottla_commands::output;
 use ottla_commands::session::{Running, Session};
+use ottla_config::describe::describe_broker;
+use ottla_config::layers::Source;
+use ottla_server::node::security;
 use serde::Serialize;
 
 use crate::logging::{self, LogFormat};

@@ -13,11 +13,11 @@ use std::{env, fs, io};
 use clap::Args;
 use ottla_base::text::shell;
 use ottla_chaos::engine::processes::how;
-use ottla_os::private;
-use ottla_os::sys::NATIVE;
 use ottla_commands::failure::Failure;
 use ottla_commands::output;
 use ottla_commands::signals::StopSignals;
+use ottla_os::private;
+use ottla_os::sys::NATIVE;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 

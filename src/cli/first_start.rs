@@ -6,10 +6,10 @@
 use std::fs;
 use std::path::{self, Path, PathBuf};
 
+use ottla_commands::failure::Failure;
 use ottla_config::layers::{Origin, Setting};
 use ottla_config::sources::builder::{ExpectedCluster, StartupConfig};
 use ottla_storage::directory::startup::{self, Copies};
-use ottla_commands::failure::Failure;
 
 use super::load::{self, OWN_IMAGE_DIR, is_formatted, variable};
 use super::serve::Arguments;

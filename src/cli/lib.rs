@@ -64,9 +64,6 @@ mod supervision;
 mod tests;
 mod volumes;
 
-/// What the log targets of this crate begin with.
-const LOG_ROOT: &str = "ottla::cli";
-
 /// An event-streaming broker that speaks Kafka's protocol and keeps Kafka's files.
 #[derive(Debug, Parser)]
 #[command(name = "ottla", version, args_conflicts_with_subcommands = true)]

@@ -4,13 +4,13 @@ use std::net::{IpAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::{env, io};
 
+use ottla_commands::config_file::{lookup, read};
+use ottla_commands::failure::Failure;
 use ottla_config::checks::second_cluster;
 use ottla_config::layers::Origin;
 use ottla_config::sources::builder::{ConfigBuilder, ExpectedCluster, StartupConfig};
 use ottla_config::sources::environment::CLUSTER_ID_VARIABLES;
 use ottla_storage::directory::{meta_properties, startup};
-use ottla_commands::config_file::{lookup, read};
-use ottla_commands::failure::Failure;
 
 use super::serve::Arguments;
 use super::volumes;

@@ -7,9 +7,8 @@ use std::sync::OnceLock;
 
 use clap::ValueEnum;
 use ottla_base::env::loggers::Loggers;
-use ottla_base::warn;
-use tracing::Level;
 use tracing::field::Field;
+use tracing::{Level, warn};
 use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::format::{Writer, debug_fn};

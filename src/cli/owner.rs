@@ -6,10 +6,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{self, Path};
 
 use clap::Args;
-use ottla_config::sources::builder::StartupConfig;
-use ottla_storage::directory::{meta_properties, startup};
 use ottla_commands::failure::Failure;
 use ottla_commands::refusal::NOT_ALLOWED;
+use ottla_config::sources::builder::StartupConfig;
+use ottla_storage::directory::{meta_properties, startup};
 
 const ROOT: u32 = 0;
 

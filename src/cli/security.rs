@@ -15,14 +15,14 @@ use clap::{Args, Subcommand};
 use ottla_base::text::address::format_address;
 use ottla_base::text::shell;
 use ottla_base::types::Uuid;
+use ottla_commands::escape::quoted;
+use ottla_commands::failure::Failure;
+use ottla_commands::output;
 use ottla_config::sources::encoding;
 use ottla_config::values::authorizer::STANDARD_AUTHORIZER;
 use ottla_config::values::listener::parse_address;
 use ottla_config::values::replicas::FULL_FACTOR;
 use ottla_security::sasl::scram::{self, Hash};
-use ottla_commands::escape::quoted;
-use ottla_commands::failure::Failure;
-use ottla_commands::output;
 
 use self::authority::Authority;
 use self::members::{Members, Quorum};

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::BoolishValueParser;
-use ottla_base::{info, warn};
+use ottla_commands::failure::Failure;
+use ottla_commands::output;
+use ottla_commands::signals::StopSignals;
 use ottla_config::values::http::HttpListener;
 use ottla_config::values::unit::duration;
 use ottla_os::TokioEnv;
@@ -13,10 +15,8 @@ use ottla_os::sys::NATIVE;
 use ottla_server::monitor::{HttpAddress, Supervisor, WebAddresses};
 use ottla_server::node::{Ready, RunError};
 use ottla_storage::directory::error::DirectoryError;
-use ottla_commands::failure::Failure;
-use ottla_commands::output;
-use ottla_commands::signals::StopSignals;
 use sd_notify::NotifyState;
+use tracing::{info, warn};
 
 use super::logging::{self, LogFormat};
 use super::stop::first_signal;

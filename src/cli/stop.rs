@@ -4,10 +4,10 @@
 use std::process;
 use std::time::Duration;
 
-use ottla_base::{info, warn};
 use ottla_commands::output;
 use ottla_commands::signals::StopSignals;
 use sd_notify::NotifyState;
+use tracing::{info, warn};
 
 use super::supervision;
 

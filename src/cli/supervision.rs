@@ -3,12 +3,12 @@
 use std::time::Duration;
 use std::{env, io};
 
-use ottla_base::{debug, info, warn};
 use ottla_config::layers::Layers;
 use ottla_os::sys::MemoryLimit;
 use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
+use tracing::{debug, info, warn};
 
 use super::{load, memory_limit, serve};
 

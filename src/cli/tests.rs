@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex};
 
 use ottla_base::env::Env;
 use ottla_client::{Client, ClientOptions};
-use ottla_os::TokioEnv;
 use ottla_commands::failure::Failure;
 use ottla_commands::session::Session;
+use ottla_os::TokioEnv;
 use tempfile::TempDir;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;

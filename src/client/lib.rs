@@ -477,6 +477,3 @@ pub fn read_topic(topic: &MetadataResponseTopic) -> Result<Topic, CallError> {
     let id = if has_id { topic.topic_id } else { older_brokers::stand_in_id(&name) };
     Ok(Topic { name, id, leaders, leader_epochs })
 }
-
-/// What the log targets of this crate begin with.
-const LOG_ROOT: &str = "ottla";

@@ -9,7 +9,6 @@ use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ottla_base::debug;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::{NodeId, ProducerId, TopicId};
@@ -24,6 +23,7 @@ use ottla_protocol::records::batch::sequence_plus;
 use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer as Origin};
 use ottla_protocol::records::compression::Compression;
 use ottla_protocol::wire::{Records, Text};
+use tracing::debug;
 
 use self::batch::ProducerBatch;
 use super::fetch::leader;

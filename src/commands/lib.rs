@@ -64,6 +64,3 @@ mod top;
 mod topic;
 mod txn;
 mod user;
-
-/// What the log targets of this crate begin with.
-const LOG_ROOT: &str = "ottla::cli";

@@ -7,7 +7,7 @@ use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread;
 use std::time::Duration;
 
-use ottla_base::warn;
+use tracing::warn;
 
 use super::failure::Failure;
 

@@ -13,13 +13,13 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::cause;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::disk::Disk;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::env::{Branches, Env};
 use ottla_base::limits::bound::Bound;
 use ottla_base::types::{DirectoryId, Offset};
-use ottla_base::{error, info, warn};
 use ottla_client::pool::Address;
 use ottla_client::security::ClientSecurity;
 use ottla_config::option::find;
@@ -37,6 +37,7 @@ use ottla_protocol::wire::{DecodeError, EncodeError};
 use ottla_storage::directory::flusher::Flusher;
 use ottla_storage::log::LogConfig;
 use tokio::sync::{mpsc, watch};
+use tracing::{error, info, warn};
 
 use self::broker_watch::BrokerWatch;
 use self::term::Term;
@@ -393,7 +394,7 @@ impl Controller {
                 Err(error) => break error.to_string().into(),
             }
         };
-        error!(cause: FAILED_OR_REFUSED_CALL, %why, "controller stops");
+        error!(name: cause::FAILED_OR_REFUSED_CALL, %why, "controller stops");
         self.quorum.take_offline(&why);
         self.queue.close();
         let stopped = ControllerError::Stopped { why };

@@ -125,6 +125,3 @@ pub mod tokens;
 mod topic_index;
 pub mod topics;
 pub mod update_features;
-
-/// What the log targets of this crate begin with.
-const LOG_ROOT: &str = "ottla";

@@ -12,11 +12,11 @@ use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::limits::bound::Bound;
 use ottla_base::types::Instant;
-use ottla_base::{info, warn};
 use ottla_metadata::image::{MetadataImage, Provenance};
 use ottla_metadata::image_writer;
 use ottla_metadata::record::{MetadataVersion, encode};
 use tokio::sync::watch;
+use tracing::{info, warn};
 
 use crate::driver::StartError;
 use crate::quorum::driver::Quorum;

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuar
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_base::cause;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::counter::Counter;
 use ottla_base::env::disk::{Disk, lock_of_writers};
@@ -20,13 +21,13 @@ use ottla_base::limits::bound::{Bound, Work};
 use ottla_base::limits::retry_warning::RetryWarning;
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{Instant, LeaderEpoch, Offset, VerificationGuard};
-use ottla_base::{debug, error, warn};
 use ottla_metadata::image::MetadataImage;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
 use ottla_protocol::records::compression::Compression;
 use ottla_storage::log::txn_marker::TxnMarker;
 use tokio::sync::{Notify, oneshot};
+use tracing::{debug, error, warn};
 
 use self::warnings::{AppendWarnings, MemoryWarnings};
 use crate::memory::{Growth, MemoryLimit};
@@ -321,7 +322,7 @@ impl<S: StateMachine + Default, L: Log> Coordinator<S, L> {
                 *state = State::Ended;
             }
             Err(failure) => {
-                error!(cause: FAILED_CALL, topic, partition, error = %failure,
+                error!(name: cause::FAILED_CALL, topic, partition, error = %failure,
                     "cannot load the coordinator");
                 *state = State::Ended;
             }

@@ -64,6 +64,3 @@ pub mod runtime;
 pub mod schemas;
 pub mod share;
 pub mod transaction;
-
-/// What the log targets of this crate begin with.
-const LOG_ROOT: &str = "ottla::coordinator";

@@ -92,9 +92,6 @@ mod usage;
 #[cfg(not(unix))]
 compile_error!("Ottla needs Linux, or for development another Unix. On Windows use WSL 2");
 
-/// What the log targets of this crate begin with.
-const LOG_ROOT: &str = "ottla::os";
-
 /// The most idle files that are kept open, if the limit of the process allows it.
 const FILES_OPEN_MAX: usize = 8192;
 

@@ -8,9 +8,9 @@ use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use ottla_base::info;
 use ottla_base::types::Instant;
 use tokio::sync::Notify;
+use tracing::info;
 
 use crate::budget::{AUDIT_LINES, Spender};
 use crate::principal::Principal;

@@ -30,6 +30,3 @@ mod signature;
 #[cfg(test)]
 mod tests;
 pub mod tls;
-
-/// What the log targets of this crate begin with.
-const LOG_ROOT: &str = "ottla::security";

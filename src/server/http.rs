@@ -6,13 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ottla_base::debug;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::env::erased::net::{DynConn, DynListener};
 use ottla_base::env::net::{Conn, Listener};
 use ottla_base::env::{Env, Task};
 use ottla_metadata::authorizer::Authorizer;
+use tracing::debug;
 
 use self::activity::{Activity, Connections, TICK};
 use self::handshake::{Accepted, Handshakes};

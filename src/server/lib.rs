@@ -67,6 +67,3 @@ pub use embed::{
     node::{Node, NodeBuilder},
 };
 pub use embed::{run_node, run_supervised_node};
-
-/// What the log targets of this crate begin with.
-const LOG_ROOT: &str = "ottla";

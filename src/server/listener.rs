@@ -14,13 +14,13 @@ use ottla_base::env::net::{Conn, Listener, Net};
 use ottla_base::limits::bound::Bound;
 use ottla_base::limits::log_limiter::LogLimiter;
 use ottla_base::text::address::format_address;
-use ottla_base::{debug, info, warn};
 use ottla_broker::Broker;
 use ottla_broker::api::{ClientInfo, ListenerInfo};
 use ottla_broker::clients::ClientEntry;
 use ottla_config::values::listener::{BindAddress, Endpoint, ListenerRole, Listeners};
 use ottla_security::acl::Operation;
 use ottla_security::budget::{Budget, LARGE_LOGIN_FRAMES};
+use tracing::{debug, info, warn};
 
 use self::connections::{ConnectionSlot, Connections, Origin, TooManyConnections};
 use self::pending::{Pending, PendingPeers};

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ottla_base::debug;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::Instant;
@@ -28,6 +27,7 @@ use ottla_security::audit::Refusal;
 use ottla_security::budget::Turn;
 use ottla_security::principal::Principal;
 use ottla_security::sasl::{LoginError, Mechanism};
+use tracing::debug;
 
 use self::logins::{Exchange, ListenerLogins, LoggedIn, Revocation, Step};
 use self::wire::{SMALL_FRAME_BYTES_MAX, Wire};

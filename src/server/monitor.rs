@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex, OnceLock};
 use ottla_base::env::Env;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::env::nonblocking::without_blocking;
-use ottla_base::warn;
 use ottla_broker::Broker;
 use ottla_broker::tls::NodeTls;
 use ottla_config::layers::Layers;
@@ -18,6 +17,7 @@ use ottla_config::sources::builder::StartupConfig;
 use ottla_config::values::http::HttpListener;
 use ottla_config::values::listener::{Endpoint, ListenerRole, Listeners};
 use tokio::sync::mpsc;
+use tracing::warn;
 
 use self::catch_up::CatchUp;
 use self::console::{ConsoleSettings, NodeBackend};

@@ -15,7 +15,6 @@ use ottla_base::env::erased::{Boxed, DynEnv};
 use ottla_base::env::nonblocking::never_blocking;
 use ottla_base::text::address::format_address;
 use ottla_base::types::{IncarnationId, NodeId};
-use ottla_base::{info, warn};
 use ottla_broker::Broker;
 use ottla_broker::lifecycle::{self, BrokerDeps, reload};
 use ottla_broker::membership::registration::{self, RegisterError};
@@ -46,6 +45,7 @@ use ottla_storage::directory::startup::{Copies, LogDirectories};
 use ottla_storage::directory::{LogDirectory, from_kafka};
 use ottla_storage::log::LogConfig;
 use tokio::sync::mpsc;
+use tracing::{info, warn};
 
 use self::controller_registration::ControllerRegistration;
 use self::security::{NodeSecurity, SecurityError};

@@ -13,8 +13,8 @@ use ottla_base::env::erased::DynEnv;
 use ottla_base::env::nonblocking::{NodeGuard, NodeMutex};
 use ottla_base::types::Offset;
 use ottla_base::types::partition_map::PartitionMap;
-use ottla_base::{debug, warn};
 use ottla_config::tables::broker::BrokerConfig;
+use tracing::{debug, warn};
 
 use crate::directory::condition::DiskCondition;
 use crate::directory::error::{DirectoryError, io_error};

@@ -90,6 +90,3 @@ pub mod log;
 pub mod partition;
 pub mod remote;
 pub mod replicas;
-
-/// What the log targets of this crate begin with.
-const LOG_ROOT: &str = "ottla";

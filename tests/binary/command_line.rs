@@ -181,7 +181,8 @@ fn a_closed_pipe_is_no_error() {
 #[test]
 fn a_store_of_format_1_is_restored() {
     let dir = tempfile::tempdir().unwrap();
-    let archive = flate2::read::GzDecoder::new(&include_bytes!("../golden/store-format-1.tar.gz")[..]);
+    let archive =
+        flate2::read::GzDecoder::new(&include_bytes!("../golden/store-format-1.tar.gz")[..]);
     tar::Archive::new(archive).unpack(&dir).unwrap();
     let home = dir.path().display();
     let own = format!("file://{home}/new");

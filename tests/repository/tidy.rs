@@ -21,7 +21,7 @@ type Layers = &'static [&'static [&'static str]];
 
 /// The layers inside each crate that has several. Cargo holds the order of the crates.
 const LAYERS: &[(&str, Layers)] = &[
-    ("src/base", &[&["types", "metrics", "logging"], &["limits", "text"], &["env"]]),
+    ("src/base", &[&["types", "metrics", "cause"], &["limits", "text"], &["env"]]),
     ("src/schema", &[&["*"], &["search"]]),
     ("src/storage", &[&["log"], &["directory", "remote"], &["partition"], &["replicas"]]),
     ("src/controller", &[&["quorum"], &["*"]]),
@@ -64,15 +64,6 @@ const LAYERS: &[(&str, Layers)] = &[
             &["runner"],
         ],
     ),
-];
-
-/// The layers that `broker` connects. They log under its name.
-const BROKER_PARTS: &[&str] = &[
-    "src/broker/peers",
-    "src/broker/replication",
-    "src/broker/coordination",
-    "src/broker/tiers",
-    "src/broker/queues",
 ];
 
 /// A folder, the crates or the modules of `ottla_storage` that are none of its business, and why.
@@ -286,9 +277,8 @@ fn every_module_has_a_layer() {
 
 #[test]
 fn one_place_decides_what_a_disk_error_means_for_a_replica() {
-    let folders =
-        ["src/storage/partition", "src/storage/replicas", "src/broker"].iter().chain(BROKER_PARTS);
-    for source in folders.copied().flat_map(sources) {
+    let folders = ["src/storage/partition", "src/storage/replicas", "src/broker"];
+    for source in folders.into_iter().flat_map(sources) {
         for call in [".take_offline(", ".warn_disk_full("] {
             assert!(
                 source.is_test() || !source.text.contains(call),
@@ -312,44 +302,18 @@ fn the_parts_of_the_broker_are_types_of_their_own() {
     }
 }
 
-/// Operators filter lines and set levels by target, and `ottla.broker` is the logger of all these layers.
-#[test]
-fn the_parts_of_the_broker_log_under_its_name() {
-    for source in BROKER_PARTS.iter().copied().flat_map(sources) {
-        let code: String = source.code().collect();
-        let has_target = code.contains("const LOG_TARGET: &str = \"ottla::broker::");
-
-        for call in ["trace!(", "debug!(", "info!(", "warn!(", "error!("] {
-            for arguments in code.split(call).skip(1) {
-                let arguments = match arguments.strip_prefix("cause: ") {
-                    Some(cause_and_rest) => cause_and_rest.split_once(',').unwrap().1,
-                    None => arguments,
-                };
-                assert!(
-                    has_target && arguments.trim_start().starts_with("target: LOG_TARGET,"),
-                    "{}: begin {call}..) with `target: LOG_TARGET`, a name in `ottla::broker`",
-                    source.name()
-                );
-            }
-        }
-    }
-}
-
 /// A logger whose module has moved still accepts a level, and changes nothing.
 #[test]
 fn each_logger_names_a_target_that_exists() {
     let table = fs::read_to_string("src/broker/api/broker_loggers.rs").expect("it has the loggers");
-    let modules: Vec<_> =
-        table.split('"').filter_map(|text| text.strip_prefix("ottla::")).collect();
+    let modules: Vec<_> = table.split('"').filter_map(|text| text.strip_prefix("ottla_")).collect();
     assert!(!modules.is_empty(), "the table of the loggers has moved");
 
     for module in modules {
-        let file = module.replace("::", "/");
-        let constant = format!("LOG_TARGET: &str = \"ottla::{module}\"");
+        let file = format!("src/{}", module.replace("::", "/"));
         assert!(
-            exists_in_a_crate(&file)
-                || sources("src").any(|source| source.text.contains(&constant)),
-            "src/broker/api/broker_loggers.rs: nothing logs as `ottla::{module}`"
+            exists_in_a_crate(&file),
+            "src/broker/api/broker_loggers.rs: nothing logs as `ottla_{module}`"
         );
     }
 }
@@ -568,23 +532,6 @@ fn cargo_test_at_the_root_tests_each_crate() {
     for folder in crate_folders().filter(|folder| folder.starts_with("src")) {
         let entry = format!("\"{}\"", folder.display());
         assert!(members.contains(&entry), "Cargo.toml: add {entry} to `default-members`");
-    }
-}
-
-/// The macros of `tracing` would name the crate, and `RUST_LOG=ottla::log=debug` would miss a line.
-#[test]
-fn log_targets_do_not_name_a_crate() {
-    for source in sources("src").filter(|source| source.name() != "src/base/logging.rs") {
-        for line in source.code().filter(|line| line.contains("tracing::")) {
-            for name in ["error", "warn", "info", "debug", "trace", "event", "enabled"] {
-                let is_imported = line.contains("use tracing::{") && has_word(&line, name);
-                assert!(
-                    !is_imported && !has_word(&line, &format!("tracing::{name}")),
-                    "{}: take `{name}!` from `ottla_base`: {line}",
-                    source.name()
-                );
-            }
-        }
     }
 }
 

@@ -317,7 +317,7 @@ mod tests {
         for place in ["log", "src/log.rs", "log/read.rs", "storage", "src/storage/log/", path] {
             assert!(is_within(path, place), "{place}");
         }
-        for place in ["lo", "read", "storage/storage", "log/read/more.rs"] {
+        for place in ["lo", "read", "storage/replicas", "log/read/more.rs"] {
             assert!(!is_within(path, place), "{place}");
         }
 

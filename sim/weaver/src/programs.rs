@@ -11,14 +11,8 @@ use crate::planted::Bugs;
 use crate::workshop::{BROKER, Goal, SIMULATOR, Workshop, install, write};
 
 /// What the programs are made of, beside the patches. Plans and the corpus are read at run time.
-const INPUTS: [&str; 6] = [
-    ".cargo",
-    "Cargo.lock",
-    "Cargo.toml",
-    "src",
-    "sim",
-    ":(exclude)sim/data",
-];
+const INPUTS: [&str; 6] =
+    [".cargo", "Cargo.lock", "Cargo.toml", "src", "sim", ":(exclude)sim/data"];
 
 /// Weaves all planted bugs, and builds both programs. If that fails, no outdated program is left.
 pub fn build(workshop: &Workshop) -> Result<(), String> {

@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 
 use ottla_base::env::loggers::Loggers;
 use ottla_base::types::cold::ColdCollect;
-use ottla_base::warn;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
 use ottla_protocol::messages::incremental_alter_configs_request::AlterableConfig;
 use ottla_protocol::wire::Text;
-use tracing::Level;
+use tracing::{Level, warn};
 
 const DYNAMIC_BROKER_LOGGER_CONFIG: i8 = 6;
 const ROOT: &str = "root";
@@ -18,28 +17,28 @@ const ROOT: &str = "root";
 /// lead to the code that does the same work here.
 const LOGGERS: &[(&str, &str)] = &[
     ("kafka", "ottla"),
-    ("kafka.authorizer.logger", "ottla::security::audit"),
-    ("kafka.controller", "ottla::controller"),
-    ("kafka.log.LogCleaner", "ottla::storage::clean"),
-    ("org.apache.kafka.controller", "ottla::controller"),
-    ("org.apache.kafka.coordinator.group", "ottla::coordinator"),
-    ("org.apache.kafka.raft", "ottla::quorum"),
+    ("kafka.authorizer.logger", "ottla_security::audit"),
+    ("kafka.controller", "ottla_controller"),
+    ("kafka.log.LogCleaner", "ottla_storage::replicas::clean"),
+    ("org.apache.kafka.controller", "ottla_controller"),
+    ("org.apache.kafka.coordinator.group", "ottla_coordinator"),
+    ("org.apache.kafka.raft", "ottla_controller::quorum"),
     ("ottla", "ottla"),
-    ("ottla.api", "ottla::api"),
-    ("ottla.broker", "ottla::broker"),
-    ("ottla.broker.cleaner", "ottla::storage::clean"),
-    ("ottla.broker.replica_fetchers", "ottla::broker::replica_fetchers"),
-    ("ottla.client", "ottla::client"),
-    ("ottla.controller", "ottla::controller"),
-    ("ottla.coordinator", "ottla::coordinator"),
-    ("ottla.directory", "ottla::directory"),
-    ("ottla.log", "ottla::log"),
-    ("ottla.partition", "ottla::partition"),
-    ("ottla.quorum", "ottla::quorum"),
-    ("ottla.security", "ottla::security"),
-    ("ottla.server", "ottla::server"),
+    ("ottla.api", "ottla_broker::api"),
+    ("ottla.broker", "ottla_broker"),
+    ("ottla.broker.cleaner", "ottla_storage::replicas::clean"),
+    ("ottla.broker.replica_fetchers", "ottla_broker::replication::replica_fetchers"),
+    ("ottla.client", "ottla_client"),
+    ("ottla.controller", "ottla_controller"),
+    ("ottla.coordinator", "ottla_coordinator"),
+    ("ottla.directory", "ottla_storage::directory"),
+    ("ottla.log", "ottla_storage::log"),
+    ("ottla.partition", "ottla_storage::partition"),
+    ("ottla.quorum", "ottla_controller::quorum"),
+    ("ottla.security", "ottla_security"),
+    ("ottla.server", "ottla_server"),
     (ROOT, ""),
-    ("state.change.logger", "ottla::controller::driver::event_log"),
+    ("state.change.logger", "ottla_controller::driver::event_log"),
 ];
 
 pub(super) fn describe(loggers: Option<&dyn Loggers>) -> Vec<DescribeConfigsResourceResult> {

@@ -6,14 +6,12 @@ use ottla_base::env::clock::Clock;
 use ottla_base::env::{Env, probe};
 use ottla_base::limits::retry_warning::RetryWarning;
 use ottla_base::types::ProducerId;
-use ottla_base::warn;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::allocate_producer_ids_request::AllocateProducerIdsRequest;
 use tokio::sync::Mutex;
+use tracing::warn;
 
 use crate::coordination::coordinators::Coordinators;
-
-const LOG_TARGET: &str = "ottla::broker::producer_ids";
 
 /// The unused ids of the current block. The lock is held during the request for the next block, so that
 /// many waiting producers cause only one request.
@@ -37,7 +35,7 @@ impl Coordinators {
                     let error = error.unwrap_or(ErrorCode::UnknownServerError);
                     let now = self.cluster.env.clock().now();
                     if let Some(time) = warning.on_failed_attempt(begun, now) {
-                        warn!(target: LOG_TARGET, %error, seconds = time.as_secs(),
+                        warn!(%error, seconds = time.as_secs(),
                             "the controller gives out no producer ids: new producers wait");
                     }
                     return Err(match error {

@@ -15,7 +15,6 @@ use ottla_base::limits::bound::Bound;
 use ottla_base::limits::retry_warning::RetryWarning;
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{Instant, NodeId, Offset};
-use ottla_base::{debug, info, warn};
 use ottla_coordinator::driver::{CoordinatorError, Uncommitted};
 use ottla_coordinator::group::{self, Groups};
 use ottla_coordinator::runtime::WriteError;
@@ -35,12 +34,11 @@ use ottla_storage::log::txn_marker::TxnMarker;
 use ottla_storage::partition::led_partition::LedPartition;
 use ottla_storage::partition::produce::ProduceError;
 use tokio::sync::oneshot;
+use tracing::{debug, info, warn};
 
 use crate::coordination::coordinators::Coordinators;
 use crate::peers::batched_calls::BatchedCall;
 use crate::to_code::ToCode;
-
-const LOG_TARGET: &str = "ottla::broker::txn_markers";
 
 /// The pause before a marker is sent again.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
@@ -156,14 +154,12 @@ impl Coordinators {
         });
         match aborted.await {
             Ok(()) => debug!(
-                target: LOG_TARGET,
                 transactional_id = %id,
                 "transaction aborted after its timeout"
             ),
             // The coordinator reports the transaction again after the next interval.
             Err(error) if warned.is_due(self.cluster.env.clock().now()) => {
                 warn!(
-                    target: LOG_TARGET,
                     transactional_id = &**id,
                     %error,
                     "cannot abort a transaction that has timed out"
@@ -192,7 +188,6 @@ impl Coordinators {
                 has_warned = true;
                 let seconds = waiting_for.as_secs();
                 warn!(
-                    target: LOG_TARGET,
                     transactional_id = &**id,
                     seconds, "a transaction cannot end: it waits for {obstacle}"
                 );
@@ -200,11 +195,7 @@ impl Coordinators {
             clock.sleep(RETRY_BACKOFF).await;
         }
         if has_warned && !self.storage.is_stopping() {
-            info!(
-                target: LOG_TARGET,
-                transactional_id = &**id,
-                "a transaction is no longer blocked here"
-            );
+            info!(transactional_id = &**id, "a transaction is no longer blocked here");
         }
     }
 

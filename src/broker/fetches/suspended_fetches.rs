@@ -17,10 +17,10 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::types::Instant;
-use ottla_base::warn;
 use ottla_storage::partition::Partition;
 use ottla_storage::partition::watch::{PartitionWatch, Watched};
 use tokio::sync::Semaphore;
+use tracing::warn;
 
 use crate::fetches::empty_responses::{EmptyResponses, TURN_PARTITIONS_MIN, TURN_WAIT_MAX};
 use crate::fetches::fetch_sessions::Place;

@@ -5,10 +5,10 @@
 use std::collections::BTreeSet;
 
 use ottla_base::types::NodeId;
-use ottla_base::warn;
 use ottla_config::checks::alter::ResourceType;
 use ottla_metadata::delta::MetadataDelta;
 use ottla_metadata::image::MetadataImage;
+use tracing::warn;
 
 #[derive(Default)]
 pub(crate) struct UnsupportedConfigWarnings {

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use ottla_base::debug;
 use ottla_base::env::{Branches, Env};
 use ottla_base::limits::bound::Work;
 use ottla_security::budget::Spender;
+use tracing::debug;
 
 use crate::Broker;
 use crate::queues::share_groups;

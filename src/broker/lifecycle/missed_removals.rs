@@ -11,12 +11,12 @@ use std::sync::Arc;
 use ottla_base::env::Env;
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{NodeId, Offset, TopicIdPartition};
-use ottla_base::warn;
 use ottla_metadata::image::MetadataImage;
 use ottla_metadata::replay::decode_batch;
 use ottla_metadata::topic::LeaderRecoveryState;
 use ottla_protocol::messages::MetadataRecord;
 use ottla_storage::replicas::quarantine::StrayLog;
+use tracing::warn;
 
 use crate::Broker;
 

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ottla_base::types::cold::ColdCollect;
-use ottla_base::{info, warn};
 use ottla_config::checks::alter::ResourceType;
 use ottla_config::layers::Layers;
 use ottla_config::settings::Settings;
@@ -14,6 +13,7 @@ use ottla_config::tables::quota::ReplicationQuotas;
 use ottla_metadata::delta::MetadataDelta;
 use ottla_metadata::image::{ConfigResource, MetadataImage};
 use ottla_storage::replicas::topic_configs::owned;
+use tracing::{info, warn};
 
 use crate::Broker;
 

@@ -13,7 +13,6 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::nonblocking::NodeMutex;
 use ottla_base::types::{Instant, NodeId};
-use ottla_base::{info, warn};
 use ottla_metadata::image::MetadataImage;
 use ottla_metadata::topic::Topic;
 use ottla_protocol::error::ErrorCode;
@@ -23,6 +22,7 @@ use ottla_protocol::messages::offset_for_leader_epoch_request::{
 use ottla_protocol::messages::offset_for_leader_epoch_response::OffsetForLeaderEpochResponse;
 use ottla_protocol::wire::Text;
 use ottla_storage::directory::name::TopicPartition;
+use tracing::{info, warn};
 
 use crate::Broker;
 use crate::membership::isolation::IsolationCheck;

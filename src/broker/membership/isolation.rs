@@ -15,9 +15,9 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::net::Net;
 use ottla_base::limits::bound::Bound;
-use ottla_base::{info, warn};
 use ottla_client::pool::Peer;
 use tokio::sync::mpsc;
+use tracing::{info, warn};
 
 use crate::Broker;
 use crate::peers::contacts::epoch_check_timeout;

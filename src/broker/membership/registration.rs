@@ -14,7 +14,6 @@ use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::limits::retry_warning::RetryWarning;
 use ottla_base::types::{BrokerEpoch, IncarnationId, NodeId, Offset};
-use ottla_base::{info, warn};
 use ottla_client::pool::Peer;
 use ottla_config::tables::broker::BrokerConfig;
 use ottla_controller::features;
@@ -30,6 +29,7 @@ use ottla_protocol::messages::controller_registration_request::{
 use ottla_protocol::wire::{Message, Text};
 use ottla_storage::directory::LogDirectory;
 use ottla_storage::replicas::table::HostedPartition;
+use tracing::{info, warn};
 
 use crate::Broker;
 use crate::membership::epoch_check::EpochCheck;

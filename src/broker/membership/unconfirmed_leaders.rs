@@ -12,12 +12,12 @@ use ottla_base::env::clock::Clock;
 use ottla_base::env::{Branches, Env};
 use ottla_base::limits::bound::Bound;
 use ottla_base::types::NodeId;
-use ottla_base::{info, warn};
 use ottla_metadata::topic::{LeaderRecoveryState, PartitionRegistration};
 use ottla_protocol::messages::alter_partition_request::{
     AlterPartitionRequest, BrokerState, PartitionData, TopicData,
 };
 use ottla_storage::replicas::table::HostedPartition;
+use tracing::{info, warn};
 
 use crate::Broker;
 

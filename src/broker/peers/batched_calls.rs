@@ -14,13 +14,11 @@ use ottla_base::env::{Branches, Env};
 use ottla_base::limits::bound::Bound;
 use ottla_base::limits::retry_warning::RetryWarning;
 use ottla_base::types::Instant;
-use ottla_base::{debug, info, warn};
 use ottla_client::CallError;
 use ottla_client::pool::{ConnectionPool, Peer};
 use ottla_protocol::wire::{EncodeError, Request};
 use tokio::sync::oneshot;
-
-const LOG_TARGET: &str = "ottla::broker::batched_calls";
+use tracing::{debug, info, warn};
 
 /// Requests in flight to one broker.
 const LANES: u8 = 16;
@@ -163,20 +161,18 @@ impl<C: BatchedCall> BatchedCalls<C> {
         let (broker, api) = (to.id.0, <C::Request as Request>::API);
         match &sent {
             Ok(()) if queue.warning.on_success() => info!(
-                target: LOG_TARGET,
                 broker,
                 %api,
                 "a broker responds again"
             ),
             Ok(()) => {}
             Err(error) => {
-                debug!(target: LOG_TARGET, broker, address = %to, %api, %error, "no response");
+                debug!(broker, address = %to, %api, %error, "no response");
                 if let Some(failing_for) =
                     queue.warning.on_failed_attempt(sent_at, self.env.clock().now())
                 {
                     let seconds = failing_for.as_secs();
                     warn!(
-                        target: LOG_TARGET,
                         broker, address = %to, %api, seconds, %error,
                         "{} wait for a broker that does not respond", C::CALLERS
                     );

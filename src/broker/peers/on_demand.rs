@@ -10,7 +10,6 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::limits::bound::Bound;
 use ottla_base::types::Instant;
-use ottla_base::{debug, warn};
 use ottla_client::envelope::Caller;
 use ottla_config::settings::Settings;
 use ottla_config::values::quorum::sign_of_other_nodes;
@@ -24,10 +23,9 @@ use ottla_protocol::messages::create_topics_request::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
 use ottla_protocol::wire::Text;
+use tracing::{debug, warn};
 
 use crate::peers::cluster::ClusterView;
-
-const LOG_TARGET: &str = "ottla::broker::on_demand";
 
 /// Partitions of all topics in one request to the controller, which creates all of them or none.
 const CREATED_PARTITIONS_MAX: usize = 5000;
@@ -95,7 +93,6 @@ impl OnDemandTopics {
             let code = ErrorCode::from_code(topic.error_code);
             match code.unwrap_or(ErrorCode::UnknownServerError) {
                 ErrorCode::None => debug!(
-                    target: LOG_TARGET,
                     topic = %topic.name,
                     "topic created on demand"
                 ),
@@ -105,7 +102,6 @@ impl OnDemandTopics {
                 code => {
                     let message = topic.error_message.as_deref();
                     warn!(
-                        target: LOG_TARGET,
                         topic = %topic.name,
                         %code,
                         message,
@@ -160,7 +156,6 @@ impl OnDemandTopics {
             warned_at.insert(option, now);
             let brokers = self.cluster.image().brokers_alive().count();
             warn!(
-                target: LOG_TARGET,
                 topic,
                 brokers,
                 option,

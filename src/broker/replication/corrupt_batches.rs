@@ -12,11 +12,11 @@ use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 
+use ottla_base::cause;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::nonblocking::NodeMutex;
 use ottla_base::types::{Instant, TopicIdPartition};
-use ottla_base::{error, warn};
 use ottla_storage::directory::LogDirectory;
 use ottla_storage::log::cleaner::CleanError;
 use ottla_storage::log::patch::{Fit, Patch};
@@ -27,6 +27,7 @@ use ottla_storage::partition::corruption::Survey;
 use ottla_storage::partition::repair::{RepairError, SegmentRepair};
 use ottla_storage::replicas::Storage;
 use ottla_storage::replicas::table::HostedPartition;
+use tracing::{error, warn};
 
 use self::schedule::{Schedule, SegmentId};
 use self::sources::{Sources, StoreReader};
@@ -36,8 +37,6 @@ mod hand_over;
 mod recopy;
 mod schedule;
 pub(crate) mod sources;
-
-const LOG_TARGET: &str = "ottla::broker::corrupt_batches";
 
 /// So much is fetched before a segment is copied, which is in vain if nobody has the batches.
 const PREFETCHED_BYTES_MAX: u64 = 16 << 20;
@@ -106,8 +105,7 @@ impl BatchRepair {
             Ok(None) => return self.on_settled(segment, 0, schedule),
             Err(error) => {
                 if schedule.on_failed(segment, 0, self.now()).is_log_due {
-                    error!(cause: FAILED_OR_REFUSED_CALL, target: LOG_TARGET,
-                        %partition, %file, %error, "cannot verify a segment");
+                    error!(name: cause::FAILED_OR_REFUSED_CALL, %partition, %file, %error, "cannot verify a segment");
                 }
                 return;
             }
@@ -123,7 +121,7 @@ impl BatchRepair {
             && sources.all_lack(end, &survey.rules).await
             && partition.accept_gap(&survey)
         {
-            warn!(target: LOG_TARGET, %partition, %file, offset = %end.offsets.start,
+            warn!(%partition, %file, offset = %end.offsets.start,
                 next = %end.offsets.end,
                 "offsets between two segments are in no replica, and count as compacted");
             return schedule.on_repaired(segment, self.now());
@@ -246,13 +244,13 @@ impl BatchRepair {
 
 fn log_repaired(partition: &dyn Display, file: &dyn Display, survey: &Survey, fetched_bytes: u64) {
     let hole = survey.holes.first().expect("a segment without holes is not repaired");
-    warn!(target: LOG_TARGET, %partition, %file, offset = %hole.offsets.start,
+    warn!(%partition, %file, offset = %hole.offsets.start,
         cause = %hole.cause, places = survey.holes.len(), fetched_bytes,
         "corrupt batches replaced by intact copies: check the disk");
 }
 
 fn log_unrepaired(partition: &dyn Display, file: &dyn Display, hole: &Hole, error: &RepairError) {
-    error!(target: LOG_TARGET, %partition, %file, offset = %hole.offsets.start,
+    error!(%partition, %file, offset = %hole.offsets.start,
         next_intact = %hole.offsets.end, position = hole.bytes.start,
         position_end = hole.bytes.end, cause = %hole.cause, %error,
         "corrupt batch cannot be repaired yet, and readers of this replica may stop there: \

@@ -17,7 +17,6 @@ use ottla_base::limits::bound::Bound;
 use ottla_base::limits::retry_warning::RetryWarning;
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{DirectoryId, NodeId, TopicId, Uuid};
-use ottla_base::warn;
 use ottla_metadata::record::MetadataVersion;
 use ottla_metadata::topic::{
     DIRECTORY_LOST, DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED, PartitionRegistration,
@@ -26,10 +25,9 @@ use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::assign_replicas_to_dirs_request::{
     AssignReplicasToDirsRequest, DirectoryData, PartitionData, TopicData,
 };
+use tracing::warn;
 
 use crate::replication::damaged_replicas::{ReplicaRepair, is_replaceable};
-
-const LOG_TARGET: &str = "ottla::broker::directory_assignments";
 
 /// While a replica waits for its new directory to be known.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -143,7 +141,7 @@ impl ReplicaRepair {
             Err(error) => error.to_string(),
         };
         if let Some(time) = warning.on_failure(self.cluster.env.clock().now()) {
-            warn!(target: LOG_TARGET, %error, seconds = time.as_secs(),
+            warn!(%error, seconds = time.as_secs(),
                 "cannot report the log directories of replicas to the controller");
         }
     }

@@ -12,7 +12,6 @@ use ottla_base::env::{Branches, Env};
 use ottla_base::limits::bound::Bound;
 use ottla_base::limits::retry_warning::RetryWarning;
 use ottla_base::types::{LeaderEpoch, NodeId, TopicIdPartition};
-use ottla_base::{debug, warn};
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::alter_partition_request::{
     self, AlterPartitionRequest, BrokerState, TopicData,
@@ -21,10 +20,9 @@ use ottla_protocol::messages::alter_partition_response::{self, AlterPartitionRes
 use ottla_storage::partition::Partition;
 use ottla_storage::partition::replica::{IsrProposal, IsrProposalResult};
 use ottla_storage::replicas::Storage;
+use tracing::{debug, warn};
 
 use crate::peers::cluster::ClusterView;
-
-const LOG_TARGET: &str = "ottla::broker::isr";
 
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
@@ -112,7 +110,6 @@ impl IsrUpdates {
         let now = self.cluster.env.clock().now();
         if let Some(time) = warning.on_failed_attempt(begun, now) {
             warn!(
-                target: LOG_TARGET,
                 %partition,
                 partitions = proposals.len(),
                 %error,
@@ -164,7 +161,6 @@ impl IsrUpdates {
             }
             if partitions > 0 {
                 warn!(
-                    target: LOG_TARGET,
                     partitions,
                     "no other complete replica has answered since the restart; leading without one"
                 );
@@ -181,7 +177,7 @@ fn log_result(leader: &Partition, proposal: &IsrProposal, result: &IsrProposalRe
         IsrProposalResult::Outdated => "outdated",
         IsrProposalResult::Unknown => "unknown",
     };
-    debug!(target: LOG_TARGET, partition = %leader, isr = %isr.join(","), result, "ISR change");
+    debug!(partition = %leader, isr = %isr.join(","), result, "ISR change");
 }
 
 /// The result for each partition, or the error for the whole request.

@@ -23,7 +23,6 @@ use ottla_base::limits::retry_warning::RetryWarning;
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::partition_map::PartitionMap;
 use ottla_base::types::{NodeId, Offset, TopicIdPartition};
-use ottla_base::{debug, info, warn};
 use ottla_client::CallError;
 use ottla_client::pool::Peer;
 use ottla_config::settings::Settings;
@@ -39,6 +38,7 @@ use ottla_storage::partition::replication::ReplicaTruncation;
 use ottla_storage::replicas::Storage;
 use ottla_storage::replicas::throttle::ReplicationThrottle;
 use tokio::sync::Notify;
+use tracing::{debug, info, warn};
 
 use self::backlog::{Backlog, BacklogLimits, Demand, Round, Step};
 use self::failures::FailedPartitions;
@@ -65,8 +65,6 @@ mod syncing;
 /// fetch waits. Earlier releases read any negative offset as none. A field of its own would break
 /// the programs that build the public struct of the response.
 pub(crate) const ACCEPTS_DURABLE_ENDS: i64 = -2;
-
-const LOG_TARGET: &str = "ottla::broker::replica_fetchers";
 
 /// Of its connections.
 const PURPOSE: &str = "replica-fetch";
@@ -284,7 +282,7 @@ impl ReplicaFetchers {
                 partitions.failed.remove(id);
                 partitions.active.insert(id);
                 fetchers.assigned.remove(&id);
-                debug!(target: LOG_TARGET, %partition, leader = other.id.leader.0, "no longer fetched");
+                debug!(%partition, leader = other.id.leader.0, "no longer fetched");
             }
         }
         let Some(fetcher) = fetcher else { return };
@@ -386,25 +384,19 @@ impl ReplicaFetchers {
             let pause = match round {
                 Ok(pause) => {
                     if pause.is_none() && warning.on_success() {
-                        info!(
-                            target: LOG_TARGET,
-                            leader = leader.0,
-                            "fetching from the leader works again"
-                        );
+                        info!(leader = leader.0, "fetching from the leader works again");
                     }
                     pause
                 }
                 Err(error) => {
                     match warning.on_failed_attempt(begun, clock.now()) {
                         Some(time) => warn!(
-                            target: LOG_TARGET,
                             leader = leader.0,
                             %error,
                             seconds = time.as_secs(),
                             "cannot fetch from a leader: the replicas on this broker fall behind"
                         ),
                         None => debug!(
-                            target: LOG_TARGET,
                             leader = leader.0,
                             %error,
                             "cannot fetch from a leader"

@@ -19,7 +19,6 @@ use ottla_base::limits::retry_warning::RetryWarning;
 use ottla_base::metrics::exposition::Exposition;
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{NodeId, TopicIdPartition};
-use ottla_base::warn;
 use ottla_config::checks::lifetimes;
 use ottla_metadata::image::MetadataImage;
 use ottla_storage::log::parallel::try_at_once;
@@ -29,6 +28,7 @@ use ottla_storage::remote::format::{ObjectId, PACKS, Stored, point_key};
 use ottla_storage::remote::point::{
     PartitionPoint, PointId, REACH_MAX, RestorePoint, StoredMetadata,
 };
+use tracing::warn;
 
 use crate::peers::cluster::ClusterView;
 use crate::peers::peer_call::{BackupCall, PeerCall, PeerReply};
@@ -39,8 +39,6 @@ use crate::tiers::tiering::{TierError, Tiering};
 mod audit;
 mod on_request;
 mod pack;
-
-const LOG_TARGET: &str = "ottla::broker::backup";
 
 /// A broker that does not answer in this time takes no part, so that no hold waits for it.
 const ANNOUNCE_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -194,7 +192,6 @@ impl Backup {
                         let topic =
                             self.cluster.image().topic_by_id(topic).map(|it| it.name.to_string());
                         warn!(
-                            target: LOG_TARGET,
                             topic,
                             index,
                             partitions = point.stale.len(),

@@ -16,7 +16,6 @@ use ottla_base::env::clock::Clock;
 use ottla_base::limits::bound::Bound;
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{Instant, LeaderEpoch, NodeId, Offset, TopicId, TopicIdPartition};
-use ottla_base::{debug, warn};
 use ottla_client::CallError;
 use ottla_config::tables::topic::TopicConfig;
 use ottla_controller::features::{BACKUP, OBJECT_STORE};
@@ -30,6 +29,7 @@ use ottla_storage::remote::listing::ListingDebt;
 use ottla_storage::replicas::Storage;
 use ottla_storage::replicas::throttle::ReplicationThrottle;
 use tokio::sync::{Notify, Semaphore};
+use tracing::{debug, warn};
 
 use crate::peers::cluster::ClusterView;
 use crate::tiers::tiering::cache::DownloadCache;
@@ -57,8 +57,6 @@ mod sweep;
 mod thinning;
 mod upload;
 pub mod usage;
-
-const LOG_TARGET: &str = "ottla::broker::tiering";
 
 const TICK_MAX: Duration = Duration::from_secs(1);
 const TICK_MIN: Duration = Duration::from_millis(20);
@@ -340,13 +338,12 @@ impl Tiering {
         if is_due && !matches!(error, TierError::Local(_) | TierError::Compacted) {
             state.warned_at.insert(what, now);
             warn!(
-                target: LOG_TARGET,
                 what,
                 %error,
                 "a call to the object store failed, and is retried"
             );
         } else {
-            debug!(target: LOG_TARGET, what, %error, "work for the object store is retried");
+            debug!(what, %error, "work for the object store is retried");
         }
     }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use ottla_admin::groups::Kind;
 use ottla_base::types::Instant;
-use ottla_protocol::records::record::Record;
 use ottla_commands::escape::quoted;
+use ottla_protocol::records::record::Record;
 
 use super::hazards::{self, Hazard};
 use super::paths::{Calls, Path};

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::ValueEnum;
+use ottla_commands::escape::quoted;
+use ottla_commands::record_format::JsonBytes;
 use ottla_protocol::records::record::{Header, Record};
 use ottla_schema::content::Content;
 use ottla_schema::frame::{Frame, Part};
-use ottla_commands::escape::quoted;
-use ottla_commands::record_format::JsonBytes;
 use serde::{Deserialize, Serialize};
 
 use crate::fault::Fault;

@@ -11,9 +11,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use ottla_os::sys::{NATIVE, ProcessEntry};
 use ottla_commands::escape::quoted;
 use ottla_commands::failure::Failure;
+use ottla_os::sys::{NATIVE, ProcessEntry};
 use rustix::process::{
     Pid, Signal, WaitId, WaitIdOptions, WaitOptions, getpid, kill_process, kill_process_group,
     waitid, waitpid,

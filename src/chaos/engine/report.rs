@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use ottla_admin::words::{examples, plural};
 use ottla_base::text::shell;
-use ottla_os::private;
 use ottla_commands::escape::visible;
 use ottla_commands::failure::Failure;
 use ottla_commands::output;
 use ottla_commands::refusal::{CHECK_FAILED, INCONCLUSIVE};
+use ottla_os::private;
 use serde::Serialize;
 
 use super::coverage::Coverage;

@@ -7,10 +7,10 @@ use std::time::Duration;
 use ottla_admin::groups::Kind;
 use ottla_admin::transactions;
 use ottla_base::types::Instant;
-use ottla_os::TokioEnv;
-use ottla_protocol::records::record::Record;
 use ottla_commands::failure::Failure;
 use ottla_commands::refusal::OrFail;
+use ottla_os::TokioEnv;
+use ottla_protocol::records::record::Record;
 
 use self::instances::Instances;
 use super::baseline::Baseline;

@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use clap::Args;
-use ottla_schema::Format;
-use ottla_schema::content::Content;
-use ottla_schema::model::checked_text;
 use ottla_commands::escape::quoted;
 use ottla_commands::failure::Failure;
 use ottla_commands::plan_file;
+use ottla_schema::Format;
+use ottla_schema::content::Content;
+use ottla_schema::model::checked_text;
 
 use super::plan::Schema;
 

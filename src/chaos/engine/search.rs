@@ -5,10 +5,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use ottla_admin::words::plural;
-use ottla_os::TokioEnv;
 use ottla_commands::escape::visible;
 use ottla_commands::failure::Failure;
 use ottla_commands::output;
+use ottla_os::TokioEnv;
 
 use self::learning::{begin, learn};
 use self::trial::{Trial, Trials};

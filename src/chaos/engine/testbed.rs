@@ -10,12 +10,12 @@ use ottla_base::env::erased::DynEnv;
 use ottla_base::env::net::{Listener, Net};
 use ottla_base::types::NodeId;
 use ottla_client::{Client, ClientOptions};
-use ottla_config::values::listener::parse_address;
-use ottla_os::TokioEnv;
-use ottla_server::{Cluster, ClusterBuilder};
 use ottla_commands::escape::quoted;
 use ottla_commands::failure::Failure;
 use ottla_commands::refusal::CONFLICT;
+use ottla_config::values::listener::parse_address;
+use ottla_os::TokioEnv;
+use ottla_server::{Cluster, ClusterBuilder};
 
 use crate::ids::Ids;
 use crate::proxy::Proxy;

@@ -2,15 +2,15 @@
 
 use clap::Args;
 use ottla_admin::words::plural;
+use ottla_commands::failure::Failure;
+use ottla_commands::progress;
+use ottla_commands::refusal::{CONFLICT, PARTLY_DONE};
+use ottla_commands::table::Printer;
 use ottla_server::restore::choice::Points;
 use ottla_storage::remote::catalog::{CATALOG_KEY, Catalog};
 use ottla_storage::remote::format::manifest_key;
 use ottla_storage::remote::identity::IDENTITY_KEY;
 use ottla_storage::remote::point::RestorePoint;
-use ottla_commands::failure::Failure;
-use ottla_commands::progress;
-use ottla_commands::refusal::{CONFLICT, PARTLY_DONE};
-use ottla_commands::table::Printer;
 use serde_json::json;
 
 use super::not_found;

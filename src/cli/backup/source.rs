@@ -3,16 +3,16 @@
 use clap::Args;
 use ottla_base::env::erased::DynEnv;
 use ottla_client::offsets::Position;
+use ottla_commands::escape::quoted;
+use ottla_commands::failure::Failure;
+use ottla_commands::refusal::CONFLICT;
+use ottla_commands::{output, position, progress};
 use ottla_config::sources::builder::StartupConfig;
 use ottla_config::values::store::StoreUrl;
 use ottla_os::TokioEnv;
 use ottla_server::restore::choice::{ChoiceError, Points, Reporter, Selector, Wanted};
 use ottla_storage::remote::bucket::Bucket;
 use ottla_storage::remote::point_reader::PointReader;
-use ottla_commands::escape::quoted;
-use ottla_commands::failure::Failure;
-use ottla_commands::refusal::CONFLICT;
-use ottla_commands::{output, position, progress};
 
 use crate::backup::{not_found, store_failure};
 use crate::storage::Configuration;

@@ -9,12 +9,12 @@ use std::{env, fs, io};
 
 use ottla_base::text::shell;
 use ottla_base::types::Uuid;
+use ottla_commands::failure::Failure;
+use ottla_commands::refusal::CONFLICT;
 use ottla_config::sources::environment::{CLUSTER_ID_VARIABLES, option_name};
 use ottla_config::values::schemas;
 use ottla_os::private;
 use ottla_storage::directory::meta_properties::{self, MetaProperties};
-use ottla_commands::failure::Failure;
-use ottla_commands::refusal::CONFLICT;
 
 use super::Arguments;
 use crate::security::{self, Setup};

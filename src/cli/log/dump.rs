@@ -5,6 +5,12 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use clap::Args;
+use ottla_commands::decoding::Decoding;
+use ottla_commands::escape::visible;
+use ottla_commands::failure::Failure;
+use ottla_commands::record_format::JsonBytes;
+use ottla_commands::registry::RegistryFlags;
+use ottla_commands::table::Printer;
 use ottla_os::TokioEnv;
 use ottla_protocol::messages::decode_metadata_record;
 use ottla_protocol::records::batch::{Batch, TimestampType};
@@ -12,12 +18,6 @@ use ottla_protocol::records::control::ControlType;
 use ottla_protocol::records::record::Record;
 use ottla_schema::decoder::Decoded;
 use ottla_storage::directory::name::METADATA_LOG;
-use ottla_commands::decoding::Decoding;
-use ottla_commands::escape::visible;
-use ottla_commands::failure::Failure;
-use ottla_commands::record_format::JsonBytes;
-use ottla_commands::registry::RegistryFlags;
-use ottla_commands::table::Printer;
 use serde::Serialize;
 use tokio::runtime::Runtime;
 

@@ -4,11 +4,11 @@ use std::path::Path;
 
 use ottla_admin::schemas::Registry;
 use ottla_base::env::erased::Boxed;
+use ottla_commands::failure::Failure;
 use ottla_config::values::schemas::TOPIC;
 use ottla_coordinator::runtime::{Record, StateMachine};
 use ottla_coordinator::schemas::Registry as State;
 use ottla_schema::rest::{Call, Reply};
-use ottla_commands::failure::Failure;
 
 use super::segment::{self, DECOMPRESSED_BYTES_MAX, Entry, Reader};
 use super::unreadable;

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use ottla_base::types::cold::ColdSort;
+use ottla_commands::failure::Failure;
 use ottla_protocol::records::batch::{Batch, BatchError, BatchHeader, HEADER_BYTES};
 use ottla_storage::directory::journal;
 use ottla_storage::directory::name::{LogState, TopicPartition};
-use ottla_commands::failure::Failure;
 use rustix::process::{FlockType, fcntl_getlk};
 
 use super::unreadable;

@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 
 use indicatif::ProgressBar;
 use ottla_admin::words::plural;
-use ottla_protocol::records::batch::{Batch, BatchError};
-use ottla_storage::directory::name::TopicPartition;
-use ottla_storage::directory::offset_checkpoint::{OffsetCheckpoint, Offsets, parse_offsets};
-use ottla_storage::log::index::OFFSET_ENTRY_BYTES;
 use ottla_commands::failure::Failure;
 use ottla_commands::progress;
 use ottla_commands::refusal::CHECK_FAILED;
 use ottla_commands::table::Printer;
+use ottla_protocol::records::batch::{Batch, BatchError};
+use ottla_storage::directory::name::TopicPartition;
+use ottla_storage::directory::offset_checkpoint::{OffsetCheckpoint, Offsets, parse_offsets};
+use ottla_storage::log::index::OFFSET_ENTRY_BYTES;
 use serde::Serialize;
 
 use super::segment::{self, DECOMPRESSED_BYTES_MAX, Entry, Log, Reader, base_offset};

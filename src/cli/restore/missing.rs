@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use ottla_base::types::TopicId;
-use ottla_server::restore::layout::OFFSET_JUMP;
-use ottla_storage::remote::point_reader::{PointReader, StoredLog};
 use ottla_commands::failure::Failure;
 use ottla_commands::refusal::PARTLY_DONE;
+use ottla_server::restore::layout::OFFSET_JUMP;
+use ottla_storage::remote::point_reader::{PointReader, StoredLog};
 use serde::Serialize;
 
 #[derive(Serialize)]

@@ -2,14 +2,14 @@
 
 use ottla_admin::words::plural;
 use ottla_client::CallError;
-use ottla_protocol::error::ErrorCode;
-use ottla_server::restore::choice::name_of;
-use ottla_server::restore::topic_copy::{CopyError, TopicCopy};
-use ottla_storage::remote::point_reader::PointReader;
 use ottla_commands::failure::Failure;
 use ottla_commands::refusal::{CONFLICT, NOT_FOUND, PARTLY_DONE, failed, refused};
 use ottla_commands::session::Session;
 use ottla_commands::{output, progress};
+use ottla_protocol::error::ErrorCode;
+use ottla_server::restore::choice::name_of;
+use ottla_server::restore::topic_copy::{CopyError, TopicCopy};
+use ottla_storage::remote::point_reader::PointReader;
 use serde_json::json;
 
 use crate::backup::store_failure;

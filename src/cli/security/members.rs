@@ -8,9 +8,9 @@ use std::path::Path;
 use std::{fs, io};
 
 use ottla_base::text::address::format_address;
+use ottla_commands::failure::Failure;
 use ottla_config::sources::{encoding, properties};
 use ottla_config::values::replicas::FACTOR;
-use ottla_commands::failure::Failure;
 
 use super::{ADMIN_FILE, Address, bootstrap, failed};
 

@@ -13,6 +13,7 @@ use ottla_base::env::Env;
 use ottla_base::env::disk::Disk;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::types::NodeId;
+use ottla_commands::progress;
 use ottla_config::sources::builder::StartupConfig;
 use ottla_config::tables::broker::BROKER_OPTIONS;
 use ottla_config::values::store::TIERED;
@@ -25,7 +26,6 @@ use ottla_storage::directory::meta_properties::MetaProperties;
 use ottla_storage::directory::name::{LogState, METADATA_TOPIC, TopicPartition};
 use ottla_storage::directory::{from_kafka, offset_checkpoint};
 use ottla_storage::log::old_format;
-use ottla_commands::progress;
 use serde::Serialize;
 
 /// The level of 4.0-IV0. A cluster below it may still run Kafka 3.

@@ -9,6 +9,7 @@ use ottla_base::env::Env;
 use ottla_base::env::disk::Disk;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::types::{NodeId, Offset};
+use ottla_commands::output;
 use ottla_config::sources::builder::StartupConfig;
 use ottla_controller::quorum::snapshot::SnapshotId;
 use ottla_metadata::image::MetadataImage;
@@ -19,7 +20,6 @@ use ottla_storage::directory::name::{METADATA_LOG, TopicPartition};
 use ottla_storage::directory::preview::{self, LogPreview, Node, Replica};
 use ottla_storage::directory::startup::{self, Copies};
 use ottla_storage::partition::maintenance::log_config;
-use ottla_commands::output;
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 
 use crate::log::metadata::read_image_up_to_break;

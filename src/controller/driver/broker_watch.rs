@@ -23,10 +23,10 @@ use ottla_base::limits::retry_warning::RetryWarning;
 use ottla_base::text::address::format_address;
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{BrokerEpoch, NodeId};
-use ottla_base::warn;
 use ottla_client::pool::{Address, ConnectionPool, Peer};
 use ottla_metadata::image::{Endpoint, MetadataImage};
 use tokio::sync::mpsc;
+use tracing::warn;
 
 use crate::heartbeat_connections::{BrokerProcess, HeartbeatConnections};
 

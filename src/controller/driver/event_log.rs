@@ -2,10 +2,9 @@
 //! what happened.
 
 use ottla_base::types::{Instant, NodeId};
-use ottla_base::{enabled, event, info};
 use ottla_metadata::events::{self, Event, Subject};
 use ottla_metadata::image::MetadataImage;
-use tracing::Level;
+use tracing::{Level, enabled, event, info};
 
 /// The lines that may come at once. Beyond them, events of the same kind share a line.
 const BURST_LINES: usize = 100;

@@ -16,7 +16,6 @@ use ottla_base::env::erased::DynEnv;
 use ottla_base::env::{Branches, Env};
 use ottla_base::limits::bound::Bound;
 use ottla_base::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset};
-use ottla_base::{debug, info, warn};
 use ottla_client::envelope::Caller;
 use ottla_config::layers::Layers;
 use ottla_metadata::authorizer::{Access, Authorizer};
@@ -26,6 +25,7 @@ use ottla_metadata::replay::Replay;
 use ottla_protocol::api::ApiKey;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::MetadataRecord;
+use tracing::{debug, info, warn};
 
 use crate::broker_heartbeat::{self, Suspect};
 use crate::context::{Context, FirstValues, Rng, Settings};

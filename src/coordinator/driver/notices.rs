@@ -1,6 +1,6 @@
 //! Logs what happens to groups.
 
-use ottla_base::info;
+use tracing::info;
 
 use crate::notice::Notice;
 

@@ -8,7 +8,7 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::limits::retry_warning::RetryWarning;
 use ottla_base::types::{Instant, Offset};
-use ottla_base::{info, warn};
+use tracing::{info, warn};
 
 use crate::driver::{Coordinator, Led, Log};
 use crate::memory::{MemoryLimit, Usage};

@@ -8,7 +8,7 @@
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 
-use ottla_base::warn;
+use tracing::warn;
 
 use super::{Files, Handle, NO_PANIC};
 

@@ -6,9 +6,9 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::{env, io, path};
 
-use ottla_base::warn;
 use ottla_os::sys::NATIVE;
 use socket2::{Domain, Socket, Type};
+use tracing::warn;
 
 use super::error::Error;
 

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ottla_base::warn;
 use ottla_config::layers::Origin;
 use ottla_config::sources::builder::{ConfigBuilder, StartupConfig};
 use ottla_config::values::schemas;
+use tracing::warn;
 
 use super::error::Error;
 use super::resources::ReservedPort;

@@ -10,10 +10,10 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::net::DynConn;
 use ottla_base::env::net::Conn;
-use ottla_base::info;
 use ottla_broker::api::ListenerInfo;
 use ottla_config::per_listener::connection_creation_rate;
 use ottla_config::values::listener::ListenerRole;
+use tracing::info;
 
 use super::Shared;
 

@@ -10,7 +10,6 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::types::Instant;
-use ottla_base::{info, warn};
 use ottla_broker::peers::turns::Turns;
 use ottla_client::web::Resource;
 use ottla_config::sources::encoding;
@@ -18,6 +17,7 @@ use ottla_security::sasl::jwt::{Jwt, KeySet, Verified};
 use ottla_security::sasl::settings::{BearerSettings, KEY_SET_URL};
 use ottla_security::sasl::{LoginError, SettingError};
 use tokio::sync::Mutex;
+use tracing::{info, warn};
 
 /// Anybody can send a token with an unknown key, so the provider is asked no more often than this.
 const READ_INTERVAL_MIN: Duration = Duration::from_secs(1);

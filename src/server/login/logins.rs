@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
-use ottla_base::warn;
 use ottla_broker::Broker;
 use ottla_broker::peers::turns::Turns;
 use ottla_client::security::checksum_of;
@@ -19,6 +18,7 @@ use ottla_security::sasl::scram::{self, Challenge, ClientFirst, Hash, ITERATIONS
 use ottla_security::sasl::settings::ListenerSettings;
 use ottla_security::sasl::{LoginError, Mechanism, NO_KERBEROS, SettingError, kerberos};
 use ottla_security::secret::Secret;
+use tracing::warn;
 
 use super::key_set::TokenVerifier;
 use crate::listener::shutdown::Shutdown;

@@ -119,7 +119,7 @@ impl NodeBackend {
         let for_clients = bound.iter().filter(|(name, _)| settings.listener.as_ref() == Some(name));
         settings.gate.addresses = for_clients.map(|(_, at)| at.ip()).collect();
         if settings.gate.needs_login {
-            ottla_base::info!(
+            tracing::info!(
                 listener = settings.listener.as_deref(),
                 "requests over HTTP have the logins of this listener"
             );

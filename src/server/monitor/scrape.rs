@@ -13,10 +13,10 @@ use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::metrics::exposition::{Exposition, Kind, Labels};
 use ottla_base::types::Instant;
-use ottla_base::warn;
 use ottla_broker::Broker;
 use ottla_broker::metrics::{self, Gathered, History};
 use tokio::sync::oneshot;
+use tracing::warn;
 
 use super::health::{Health, Stage};
 

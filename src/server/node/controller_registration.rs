@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use ottla_base::env::Env;
 use ottla_base::types::IncarnationId;
-use ottla_base::warn;
 use ottla_broker::Broker;
 use ottla_broker::membership::registration::{self, RegisterError};
 use ottla_metadata::handle::{MetadataHandle, Subscription};
 use ottla_metadata::image::Endpoint;
 use ottla_metadata::record::MetadataVersion;
+use tracing::warn;
 
 use super::RunError;
 

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use ottla_base::env::Env;
 use ottla_base::env::erased::DynEnv;
-use ottla_base::warn;
 use ottla_broker::tls::{ListenerTlsError, NodeTls};
 use ottla_client::login::Login;
 use ottla_client::security::{ClientSecurity, checksum_of, jaas_path, read_jaas_file};
@@ -21,6 +20,7 @@ use ottla_security::sasl::jaas::JaasFile;
 use ottla_security::sasl::settings::ListenerSettings;
 use ottla_security::sasl::{SettingError, scram_argument};
 use ottla_storage::remote::bucket::RemoteError;
+use tracing::warn;
 
 use crate::login::logins::{JaasVersion, ListenerLogins, Logins};
 

@@ -8,7 +8,6 @@ use std::path::Path;
 
 use ottla_base::env::disk::Disk;
 use ottla_base::types::NodeId;
-use ottla_base::warn;
 use ottla_config::tables::broker::BrokerConfig;
 use ottla_controller::brokers::EPOCH_WITHOUT_RESTORE;
 use ottla_metadata::image::MetadataImage;
@@ -17,6 +16,7 @@ use ottla_storage::directory::error::{DirectoryError, RESTORE_ID_FILE};
 use ottla_storage::directory::startup;
 use ottla_storage::log::atomic_write::{self, write_atomically};
 use ottla_storage::log::write_error::WriteError;
+use tracing::warn;
 
 /// Has the number of data directories over which the restore has spread the logs.
 const COUNT_FILE: &str = "restore.directories";

@@ -13,7 +13,7 @@ use std::time::Duration;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
-use ottla_base::warn;
+use tracing::warn;
 
 use crate::directory::flusher::Flusher;
 use crate::directory::reserve::ReserveUse;

@@ -18,7 +18,7 @@ use ottla_base::env::disk::{Disk, Entry, Space};
 use ottla_base::env::erased::DynEnv;
 use ottla_base::env::erased::disk::DynDisk;
 use ottla_base::types::{BrokerEpoch, DirectoryId, NodeId, Uuid};
-use ottla_base::warn;
+use tracing::warn;
 
 use super::error::{DirectoryError, io_error, malformed, write_error};
 use super::meta_properties::{self, Access, MetaProperties};

@@ -37,8 +37,8 @@ use ottla_base::env::nonblocking::assert_may_block;
 use ottla_base::env::{Env, probe};
 use ottla_base::metrics::histogram::{Distribution, Histogram};
 use ottla_base::types::{DirectoryId, Instant, Offset, TopicIdPartition};
-use ottla_base::warn;
 use tokio::sync::Notify;
+use tracing::warn;
 
 use self::gathering::{Gathering, Wait};
 use self::in_place::InPlaceQueue;

@@ -8,7 +8,7 @@ use ottla_base::env::Env;
 use ottla_base::env::disk::Disk;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::types::{DirectoryId, NodeId, Uuid};
-use ottla_base::warn;
+use tracing::warn;
 
 use super::error::{DirectoryError, UNFINISHED_RESTORE, io_error, malformed};
 use super::files::{DirectoryFiles, DirectoryLock, IGNORED, LOCK, read_text, sync_name};

@@ -12,10 +12,10 @@ use ottla_base::env::Env;
 use ottla_base::env::disk::Disk;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::types::{BrokerEpoch, DirectoryId, NodeId, Offset, TopicId};
-use ottla_base::{info, warn};
 use ottla_config::sources::builder::{ExpectedCluster, StartupConfig};
 use ottla_config::tables::broker::BrokerConfig;
 use ottla_config::values::quorum::Membership;
+use tracing::{info, warn};
 
 use crate::directory::error::{DirectoryError, io_error};
 use crate::directory::files::{CleanShutdown, DirectoryFiles, FoundLog, read_text};

@@ -10,7 +10,7 @@ use ottla_base::env::clock::Clock;
 use ottla_base::env::disk::Disk;
 use ottla_base::limits::bound::Bound;
 use ottla_base::types::Offset;
-use ottla_base::warn;
+use tracing::warn;
 
 use crate::log::partition_metadata::PARTITION_METADATA_FILE;
 use crate::log::segment::{FILE_KINDS, FileKind, deleted_segment_path, segment_path};

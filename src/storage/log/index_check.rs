@@ -9,7 +9,7 @@ use bytes::{Buf, Bytes};
 use ottla_base::env::Env;
 use ottla_base::env::disk::{Disk, File, Open};
 use ottla_base::types::Offset;
-use ottla_base::{error, warn};
+use tracing::{error, warn};
 
 use crate::log::Log;
 use crate::log::atomic_write::{self, write_atomically};

@@ -3,13 +3,14 @@
 
 use std::time::Duration;
 
+use ottla_base::cause;
 use ottla_base::env::Env;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::env::probe::{Cause, CleaningRules, Event, RetentionRules};
-use ottla_base::error;
 use ottla_base::types::{LeaderEpoch, Offset, TopicId};
 use ottla_config::tables::topic::TopicConfig;
 use ottla_protocol::records::batch::BatchHeader;
+use tracing::error;
 
 use crate::log::append::{AppendError, AppendInfo};
 use crate::log::probes::probe_sequence;
@@ -189,7 +190,7 @@ impl Partition {
         let (segment, next) = state.log.segment_of(from);
         if state.damage_reported.insert(segment) {
             let file = format!("{:020}.log", segment.0);
-            error!(cause: FAILED_CALL, log = %self, %segment, %next, %file, %error,
+            error!(name: cause::FAILED_CALL, log = %self, %segment, %next, %file, %error,
                 "records are missing or damaged, and reads \
                 of them are refused until they are repaired from another copy: without one, put the \
                 file back, or delete the records before the next one");

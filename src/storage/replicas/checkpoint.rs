@@ -12,11 +12,12 @@
 use std::io;
 use std::sync::Arc;
 
+use ottla_base::cause;
 use ottla_base::env::disk::Disk;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::env::{Branches, Env};
-use ottla_base::error;
 use ottla_base::limits::bound::Bound;
+use tracing::error;
 
 use crate::directory::LogDirectory;
 use crate::directory::disk_errors::Remedy;
@@ -306,7 +307,7 @@ impl Storage {
         if directory.flusher.on_error(&error, None) == Remedy::Wait {
             return CheckpointOutcome::DiskFull;
         }
-        error!(cause: FAILED_CALL, directory = %directory.files.path().display(), %error,
+        error!(name: cause::FAILED_CALL, directory = %directory.files.path().display(), %error,
             "cannot write a checkpoint");
         CheckpointOutcome::Offline
     }

@@ -18,14 +18,15 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
+use ottla_base::cause;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::{Branches, Env};
 use ottla_base::limits::bound::{Bound, Work};
 use ottla_base::limits::retry_warning::RetryWarning;
 use ottla_base::types::cold::ColdSort;
 use ottla_base::types::{Instant, TopicIdPartition};
-use ottla_base::{debug, error, warn};
 use ottla_config::tables::broker::BrokerConfig;
+use tracing::{debug, error, warn};
 
 use crate::directory::LogDirectory;
 use crate::directory::disk_errors::Remedy;
@@ -278,14 +279,14 @@ impl Storage {
             CleanError::Interrupted => self.env.on_interrupted(Work::Compaction),
             CleanError::Write(error) => {
                 if directory.flusher.on_error(error, None) == Remedy::Offline {
-                    error!(cause: FAILED_CALL, %partition, %error,
+                    error!(name: cause::FAILED_CALL, %partition, %error,
                         "cannot write a compacted segment");
                 }
             }
             CleanError::Read(ReadError::Io(error)) if is_out_of_resources(error) => {}
             _ if partition.is_truncated_since(&dirty) => self.env.on_interrupted(Work::Compaction),
             CleanError::Read(ReadError::Io(error)) => {
-                error!(cause: FAILED_CALL, %partition, %error,
+                error!(name: cause::FAILED_CALL, %partition, %error,
                     "cannot read a log for its compaction");
                 pause = self.env.duration(Bound::CompactionRetry);
             }

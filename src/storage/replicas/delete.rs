@@ -11,14 +11,15 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use ottla_base::cause;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::disk::Disk;
 use ottla_base::env::{Env, probe};
 use ottla_base::limits::bound::Bound;
 use ottla_base::types::{DirectoryId, TopicId, TopicIdPartition};
-use ottla_base::{error, warn};
 use ottla_metadata::image::MetadataImage;
 use ottla_metadata::topic::Topic;
+use tracing::{error, warn};
 
 use crate::directory::LogDirectory;
 use crate::directory::disk_errors::DISK_FULL_RETRY_INTERVAL;
@@ -332,7 +333,7 @@ async fn rename_logs(directory: &LogDirectory, logs: &[Removal]) -> bool {
             Ok(path) => warn!(log = %name, renamed = %path.display(), "stray log renamed"),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
-                error!(cause: FAILED_OR_REFUSED_CALL, log = %name, %error, "cannot delete a log");
+                error!(name: cause::FAILED_OR_REFUSED_CALL, log = %name, %error, "cannot delete a log");
                 is_complete = false;
             }
         }
@@ -341,7 +342,7 @@ async fn rename_logs(directory: &LogDirectory, logs: &[Removal]) -> bool {
         && let Err(error) = directory.sync_names().await
     {
         let path = directory.files.path().display();
-        error!(cause: FAILED_OR_REFUSED_CALL, directory = %path, %error,
+        error!(name: cause::FAILED_OR_REFUSED_CALL, directory = %path, %error,
             "cannot make the deletion of logs durable");
         return false;
     }

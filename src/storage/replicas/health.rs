@@ -7,7 +7,7 @@ use std::time::Duration;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::disk::{Disk, Space};
-use ottla_base::{info, warn};
+use tracing::{info, warn};
 
 use crate::directory::LogDirectory;
 use crate::directory::delays::DelayFilter;

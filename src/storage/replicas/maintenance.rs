@@ -7,11 +7,12 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::cause;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::{Branches, Env};
 use ottla_base::limits::bound::Bound;
 use ottla_base::limits::retry_warning::RetryWarning;
-use ottla_base::{debug, error, warn};
+use tracing::{debug, error, warn};
 
 use crate::directory::LogDirectory;
 use crate::directory::disk_errors::DISK_FULL_RETRY_INTERVAL;
@@ -62,7 +63,7 @@ impl Storage {
     /// Takes all partitions of a directory offline when it fails, also the idle ones.
     async fn watch_directory(self: Arc<Self>, directory: Arc<LogDirectory>) {
         let Some(offline) = directory.flusher.ended().await else { return };
-        error!(cause: FAILED_OR_REFUSED_CALL, %offline,
+        error!(name: cause::FAILED_OR_REFUSED_CALL, %offline,
             "log directory offline, its partitions are not served");
         for partition in self.partitions.in_directory(&directory) {
             partition.on_offline(&offline);

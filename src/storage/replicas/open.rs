@@ -15,6 +15,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
+use ottla_base::cause;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::counter::Counter;
 use ottla_base::env::disk::Disk;
@@ -23,11 +24,11 @@ use ottla_base::env::{Branches, Env, probe};
 use ottla_base::limits::bound::Bound;
 use ottla_base::limits::retry_warning::RetryWarning;
 use ottla_base::types::{Offset, TopicIdPartition};
-use ottla_base::{error, warn};
 use ottla_config::tables::topic::TopicConfig;
 use ottla_metadata::image::MetadataImage;
 use ottla_metadata::topic::{self, Topic};
 use tokio::sync::mpsc;
+use tracing::{error, warn};
 
 use crate::directory::LogDirectory;
 use crate::directory::name::TopicPartition;
@@ -325,7 +326,7 @@ impl Storage {
                 ReplicaEvent::Postponed(Box::new(opening))
             }
             Err(open_error) => {
-                error!(cause: FAILED_CALL, topic = %topic.name, index, error = %open_error,
+                error!(name: cause::FAILED_CALL, topic = %topic.name, index, error = %open_error,
                     "partition not served");
                 if let OpenError::Io { error, .. } = &open_error {
                     // A failed sync must not be repeated: it could succeed without writing the pages.

@@ -11,12 +11,13 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, MutexGuard};
 
+use ottla_base::cause;
 use ottla_base::env::disk::Disk;
 use ottla_base::env::{Env, probe};
 use ottla_base::types::TopicIdPartition;
 use ottla_base::types::cold::ColdCollect;
-use ottla_base::{error, info, warn};
 use ottla_metadata::image::MetadataImage;
+use tracing::{error, info, warn};
 
 use crate::directory::LogDirectory;
 use crate::directory::files::read_text;
@@ -85,7 +86,7 @@ impl Storage {
                         self.env.probe(|| probe::Event::LogDeleted { topic, partition });
                     }
                 }
-                Err(error) => error!(cause: FAILED_OR_REFUSED_CALL, log = %name, %error,
+                Err(error) => error!(name: cause::FAILED_OR_REFUSED_CALL, log = %name, %error,
                     "cannot rename a stray log"),
             }
         }

@@ -24,8 +24,8 @@ use ottla_base::env::{Branches, Env};
 use ottla_base::limits::bound::{Bound, Work};
 use ottla_base::limits::retry_warning::RetryWarning;
 use ottla_base::types::{LeaderEpoch, Offset, TopicIdPartition, Uuid};
-use ottla_base::{info, warn};
 use ottla_protocol::records::batch::{Batch, BatchError};
+use tracing::{info, warn};
 
 use crate::directory::LogDirectory;
 use crate::directory::name::{LogState, TopicPartition};

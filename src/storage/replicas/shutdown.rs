@@ -11,12 +11,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use ottla_base::cause;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::disk::Disk;
 use ottla_base::env::{Env, Task};
 use ottla_base::types::{BrokerEpoch, Offset};
-use ottla_base::{error, warn};
 use tokio::sync::OwnedRwLockWriteGuard;
+use tracing::{error, warn};
 
 use crate::directory::LogDirectory;
 use crate::directory::error::DirectoryError;
@@ -112,7 +113,7 @@ impl Storage {
             done = work => Some(done),
             () = hangs, if self.directories.len() > 1 => {
                 let path = directory.files.path().display();
-                error!(cause: SLOW_DISK, directory = %path,
+                error!(name: cause::SLOW_DISK, directory = %path,
                     "not shut down cleanly: its disk does not respond");
                 None
             }
@@ -138,13 +139,13 @@ impl Storage {
         directory.record_metadata_offset(metadata_end).await;
         directory.sync_metadata_offset().await;
         if let Err(offline) = directory.flusher.close().await {
-            error!(cause: FAILED_OR_REFUSED_CALL, %offline, "not shut down cleanly");
+            error!(name: cause::FAILED_OR_REFUSED_CALL, %offline, "not shut down cleanly");
             return;
         }
         if let Err(error) =
             lockout::unlock(directory, &self.directories, &self.metadata_dir()).await
         {
-            error!(cause: FAILED_OR_REFUSED_CALL, %error, "not shut down cleanly");
+            error!(name: cause::FAILED_OR_REFUSED_CALL, %error, "not shut down cleanly");
             return;
         }
         let mut done = self.close_logs(directory, &self.partitions.in_directory(directory)).await;
@@ -154,7 +155,7 @@ impl Storage {
         if done != CheckpointOutcome::Written {
             // Acknowledged records are durable anyway.
             let path = directory.files.path().display();
-            error!(cause: FAILED_OR_REFUSED_CALL, directory = %path, why = %done,
+            error!(name: cause::FAILED_OR_REFUSED_CALL, directory = %path, why = %done,
                 "not shut down cleanly: the next start takes longer");
             return;
         }
@@ -174,7 +175,7 @@ impl Storage {
             {
                 continue;
             }
-            error!(cause: FAILED_OR_REFUSED_CALL, %error, "not shut down cleanly");
+            error!(name: cause::FAILED_OR_REFUSED_CALL, %error, "not shut down cleanly");
             break;
         }
     }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::{LeaderEpoch, Offset};
-use ottla_base::{info, warn};
+use tracing::{info, warn};
 
 use crate::directory::LogDirectory;
 use crate::directory::disk_errors::Remedy;

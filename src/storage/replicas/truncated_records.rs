@@ -4,12 +4,13 @@
 use std::io::{self, IoSlice};
 use std::path::Path;
 
+use ottla_base::cause;
 use ottla_base::env::Env;
 use ottla_base::env::disk::{Disk, File, Open};
 use ottla_base::env::erased::DynEnv;
-use ottla_base::error;
 use ottla_base::types::Offset;
 use ottla_protocol::records::batch::Batch;
+use tracing::error;
 
 use crate::directory::LogDirectory;
 use crate::directory::name::{LogState, TopicPartition};
@@ -44,13 +45,13 @@ impl Storage {
         let (from, high_watermark) = (from.0, high_watermark.0);
         match copied {
             Ok(()) => {
-                error!(cause: LOST_RELAXED_RECORDS, %partition, from, high_watermark,
+                error!(name: cause::LOST_RELAXED_RECORDS, %partition, from, high_watermark,
                 kept_in = %stray.display(),
                 "truncating committed records that the leader lacks; a copy is kept")
             }
             Err(error) => {
                 directory.files.remove_log_later(stray, RemovalDelay::NONE);
-                error!(cause: LOST_RELAXED_RECORDS, %partition, from, high_watermark, %error,
+                error!(name: cause::LOST_RELAXED_RECORDS, %partition, from, high_watermark, %error,
                 "truncating committed records that the leader lacks; no copy could be kept");
             }
         }

@@ -3,10 +3,10 @@
 
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_base::info;
 use ottla_base::types::TopicIdPartition;
 use ottla_base::types::client_key::ClientKey;
 use ottla_protocol::error::ErrorCode;
+use tracing::info;
 
 use crate::api::RequestContext;
 use crate::api::error::ProduceFailure;

@@ -12,7 +12,6 @@ use ottla_base::env::clock::Clock;
 use ottla_base::env::{Branches, Env};
 use ottla_base::limits::bound::Bound;
 use ottla_base::types::Instant;
-use ottla_base::warn;
 use ottla_client::CallError;
 use ottla_config::tables::topic::TopicConfig;
 use ottla_config::values::share::DeliveryConfig;
@@ -31,6 +30,7 @@ use ottla_protocol::wire::{Records, Text};
 use ottla_security::budget::Spender;
 use ottla_storage::partition::led_partition::LedPartition;
 use ottla_storage::partition::produce::ProduceError;
+use tracing::warn;
 
 use self::letter::{Letter, Omission, Origin};
 use super::task::Task;
@@ -39,8 +39,6 @@ use crate::to_code::ToCode;
 
 mod copies;
 mod letter;
-
-const LOG_TARGET: &str = "ottla::broker::share_partitions::task";
 
 /// Of one batch of letters, and of the records that are read for it.
 const BYTES_MAX: usize = 1 << 20;
@@ -202,7 +200,6 @@ impl<'a> LetterWriter<'a> {
 
         if to == topic && !std::mem::replace(&mut self.has_warned_of_loop, true) {
             warn!(
-                target: LOG_TARGET,
                 %group, topic, partition,
                 "a share group reads its own dead letters, so a bad record circles for ever; \
                 use share.retry.backoff.ms or `ottla queue redrive` instead"
@@ -216,7 +213,6 @@ impl<'a> LetterWriter<'a> {
             if now >= self.next_warning {
                 self.next_warning = now.after(WARNING_INTERVAL);
                 warn!(
-                    target: LOG_TARGET,
                     %group, topic, partition, offset = letter.offset(), to, %why,
                     "a dead letter has no copy of its record"
                 );

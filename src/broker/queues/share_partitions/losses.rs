@@ -3,11 +3,9 @@
 //! A line is written before the state that forgets its records. Only in a flood are they summed up until the next
 //! check, or until a session ends.
 
-use ottla_base::{info, warn};
 use ottla_coordinator::delivery::window::{Counts, Loss};
 use ottla_coordinator::share::ShareKey;
-
-const LOG_TARGET: &str = "ottla::broker::share_partitions::task";
+use tracing::{info, warn};
 
 /// Between two checks of a share partition.
 const PROMPT_REPORTS_MAX: u32 = 10;
@@ -48,7 +46,6 @@ impl LossLog {
 
         if let Loss { records: records @ 1.., first, last } = dropped {
             warn!(
-                target: LOG_TARGET,
                 %group, topic, partition, records, first, last,
                 "records were given up without a dead letter; set errors.deadletterqueue.topic.name \
                 for the group to keep such records"
@@ -56,7 +53,6 @@ impl LossLog {
         }
         if let Loss { records: records @ 1.., first, last } = deleted {
             warn!(
-                target: LOG_TARGET,
                 %group, topic, partition, records, first, last,
                 "records were deleted before a share group had finished them; give the topic a \
                 retention that outlasts the backlog"
@@ -64,7 +60,6 @@ impl LossLog {
         }
         if let Loss { records: records @ 1.., first, last } = compacted {
             info!(
-                target: LOG_TARGET,
                 %group, topic, partition, records, first, last,
                 "a share group has skipped records that compaction had removed"
             );

@@ -15,7 +15,6 @@ use ottla_base::env::{Branches, Env};
 use ottla_base::limits::bound::Work;
 use ottla_base::types::Offset;
 use ottla_base::types::cold::ColdFromIter;
-use ottla_base::warn;
 use ottla_coordinator::delivery::window::Absence;
 use ottla_coordinator::delivery::window::acquire::{Acquired, Demand, LogBatch};
 use ottla_protocol::records::batch::{BatchHeader, HEADER_BYTES};
@@ -25,12 +24,11 @@ use ottla_storage::log::txn_index::AbortedTxn;
 use ottla_storage::partition::Partition;
 use ottla_storage::partition::fetch::{FetchError, FetchParams, FoundRecords};
 use ottla_storage::partition::tier::TieredRead;
+use tracing::warn;
 
 use super::{GroupOptions, Inactive, SharePartition, probes};
 use crate::tiers::tiering::Tiering;
 use crate::tiers::tiering::read::{RemoteRecords, Wanted};
-
-const LOG_TARGET: &str = "ottla::broker::share_partitions::read";
 
 pub(crate) struct ShareRead<'a> {
     pub env: &'a DynEnv,
@@ -210,7 +208,6 @@ impl SharePartition {
     fn warn_beyond_log(&self, from: Offset, log_end: Offset) {
         if !std::mem::replace(&mut self.lock().is_beyond_log, true) {
             warn!(
-                target: LOG_TARGET,
                 group = %self.key.group, topic_id = %self.key.topic, partition = self.key.partition,
                 offset = from.0, log_end = log_end.0,
                 "a share group is beyond the end of the log, and skips the records up to its offset; \

@@ -10,7 +10,6 @@ use ottla_base::env::clock::Clock;
 use ottla_base::env::probe::ShareEvent;
 use ottla_base::limits::bound::Bound;
 use ottla_base::limits::retry_warning::RetryWarning;
-use ottla_base::{info, warn};
 use ottla_config::values::share::OffsetReset;
 use ottla_coordinator::delivery::stored::StoredState;
 use ottla_coordinator::delivery::window::{Rules, Window};
@@ -19,6 +18,7 @@ use ottla_coordinator::share::state::Epochs;
 use ottla_protocol::error::ErrorCode;
 use ottla_storage::partition::Partition;
 use ottla_storage::partition::list_offsets::ListOffsetsParams;
+use tracing::{info, warn};
 
 use super::dead_letters::LetterWriter;
 use super::{GroupOptions, Inactive, SharePartition, probes};
@@ -26,8 +26,6 @@ use crate::coordination::share_state::calls::{Read, Write};
 use crate::coordination::share_state::{read, write};
 use crate::queues::Queues;
 use crate::to_code::ToCode;
-
-const LOG_TARGET: &str = "ottla::broker::share_partitions::task";
 
 const RETRY: Duration = Duration::from_millis(100);
 const LETTER_RETRY: Duration = Duration::from_secs(1);
@@ -156,7 +154,6 @@ impl Task {
             if warning.on_failure(clock.now()).is_some() {
                 let (ShareKey { group, partition, .. }, topic) = (&self.share.key, &self.topic);
                 warn!(
-                    target: LOG_TARGET,
                     %group,
                     topic,
                     partition,
@@ -191,7 +188,6 @@ impl Task {
                     self.share.change(&rules, archive)?;
                     if warning.on_success() {
                         info!(
-                            target: LOG_TARGET,
                             %group,
                             topic,
                             partition,
@@ -202,7 +198,6 @@ impl Task {
                 Err(error) => {
                     if warning.on_failure(clock.now()).is_some() {
                         warn!(
-                            target: LOG_TARGET,
                             %group, topic, partition, offset, to, %error,
                             "a record waits for its dead letter"
                         );

@@ -4,18 +4,16 @@
 //! batch was corrupt before any follower had it: then nothing after it can be committed here.
 
 use ottla_base::types::NodeId;
-use ottla_base::warn;
 use ottla_metadata::topic::PartitionRegistration;
 use ottla_protocol::messages::alter_partition_request::{
     AlterPartitionRequest, BrokerState, PartitionData, TopicData,
 };
 use ottla_storage::log::verify::Hole;
 use ottla_storage::partition::Partition;
+use tracing::warn;
 
 use super::sources::Sources;
 use crate::peers::cluster::ClusterView;
-
-const LOG_TARGET: &str = "ottla::broker::corrupt_batches";
 
 /// This replica stays in the ISR. Kafka's controller ignores the successor, and changes nothing.
 pub(super) async fn try_hand_over(
@@ -38,7 +36,7 @@ pub(super) async fn try_hand_over(
 
         // Two damaged replicas would pass the partition back and forth.
         if reply.is_whole && (has_batch || is_uncommitted) {
-            warn!(target: LOG_TARGET, %partition, %offset, successor = peer.0,
+            warn!(%partition, %offset, successor = peer.0,
                 "corrupt batch: asking the controller to let another replica lead");
             // If this fails, the next attempt of the repair asks again.
             _ = cluster.controller.commit(request(cluster, partition, registration, peer)).await;

@@ -9,7 +9,6 @@ use ottla_base::env::{Branches, Env};
 use ottla_base::limits::bound::Bound;
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{Offset, TopicIdPartition};
-use ottla_base::{debug, warn};
 use ottla_client::CallError;
 use ottla_client::pool::Peer;
 use ottla_protocol::error::ErrorCode;
@@ -24,6 +23,7 @@ use ottla_storage::partition::Partition;
 use ottla_storage::partition::follower::{ReplicaFetch, ReplicaFetchResult};
 use ottla_storage::partition::replication::ReplicaTruncation;
 use tokio::sync::oneshot;
+use tracing::{debug, warn};
 
 use super::response::{
     PartitionError, has_gap, read_response, unaligned_start, unchanged, with_credible_offsets,
@@ -31,8 +31,6 @@ use super::response::{
 use super::session::FollowerSession;
 use super::{Fetching, Followed, METADATA_BACKOFF, ReplicaFetchers};
 use crate::peers::peer_call::{PeerCall, PeerReply};
-
-const LOG_TARGET: &str = "ottla::broker::replica_fetchers::apply";
 
 /// The other partitions of the round wait meanwhile.
 const VERIFICATION_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -250,7 +248,6 @@ impl ReplicaFetchers {
                     self.cluster.env.clock().now(),
                 );
                 debug!(
-                    target: LOG_TARGET,
                     %partition,
                     %error,
                     "cannot store the producers of a replica"
@@ -284,7 +281,7 @@ impl ReplicaFetchers {
     ) {
         let (id, backoff) = ((partition.topic_id, partition.index), self.fetch_backoff());
         let (leader, offset) = (fetch.leader.0, fetch.fetch_offset);
-        debug!(target: LOG_TARGET, %partition, leader, %offset, %error, "cannot copy a partition");
+        debug!(%partition, leader, %offset, %error, "cannot copy a partition");
         if error.is_corruption() {
             self.report_refusal(id, fetch);
         }
@@ -297,7 +294,7 @@ impl ReplicaFetchers {
                 self.cluster.env.clock().now(),
             )
         {
-            warn!(target: LOG_TARGET, %partition, leader, %offset, %error, seconds = time.as_secs(),
+            warn!(%partition, leader, %offset, %error, seconds = time.as_secs(),
                 failing_partitions = partitions.failed.count(),
                 "cannot copy a partition from its leader: this replica falls behind");
         }

@@ -5,16 +5,14 @@ use std::sync::MutexGuard;
 
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_base::warn;
 use ottla_storage::remote::bucket::{Bucket, RemoteError, split_damage};
 use ottla_storage::remote::catalog::Catalog;
 use ottla_storage::remote::format::PACKS;
 use ottla_storage::remote::point::{RestorePoint, StoredMetadata};
+use tracing::warn;
 
 use super::{Backup, Report, last_point};
 use crate::peers::peer_call::BackupCall;
-
-const LOG_TARGET: &str = "ottla::broker::backup";
 
 /// An audit looks at no more than so many points for each new one, however short the sweeps are.
 const AUDITED_PER_POINT: u64 = 4;
@@ -105,7 +103,7 @@ impl Backup {
             return false;
         };
         let Some(error) = lacking.values().next() else { return true };
-        warn!(target: LOG_TARGET, %error, "the restore point lacks a segment; the leaders look for theirs");
+        warn!(%error, "the restore point lacks a segment; the leaders look for theirs");
 
         let brokers = self.tiering.brokers_with_store().into_iter();
         let calls = brokers.map(|node| (node, BackupCall::FindLostSegments)).collect();
@@ -148,7 +146,7 @@ impl Backup {
     fn on_damage(&self, end: u64, error: &RemoteError) {
         let mut damage = self.damage();
         if end > damage.end {
-            warn!(target: LOG_TARGET, %error, "restore points are damaged; the next one does not build on them");
+            warn!(%error, "restore points are damaged; the next one does not build on them");
             damage.end = end;
         }
         damage.must_repack = true;

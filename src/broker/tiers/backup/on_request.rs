@@ -6,15 +6,13 @@ use std::time::Duration;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::Instant;
-use ottla_base::warn;
 use ottla_client::store::PointOutcome;
 use ottla_storage::remote::point::PointId;
 use tokio::sync::{Mutex, mpsc, oneshot};
+use tracing::warn;
 
 use super::Backup;
 use crate::peers::peer_call::{BackupCall, PeerReply};
-
-const LOG_TARGET: &str = "ottla::broker::backup";
 
 /// The first point after a change of a leader is often partial.
 const ATTEMPTS: usize = 3;
@@ -86,7 +84,9 @@ impl Backup {
         let outcome =
             self.cluster.env.clock().timeout(wait_max, Box::pin(self.request_point())).await;
         if !matches!(outcome, Ok(PointOutcome::Complete { .. })) {
-            warn!(target: LOG_TARGET, "stopping without a last complete restore point: the backup may lack the newest records");
+            warn!(
+                "stopping without a last complete restore point: the backup may lack the newest records"
+            );
         }
     }
 }

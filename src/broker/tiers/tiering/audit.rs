@@ -8,19 +8,17 @@ use std::sync::Arc;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::{Offset, TopicIdPartition};
-use ottla_base::{info, warn};
 use ottla_storage::partition::upload::LocalLog;
 use ottla_storage::remote::bucket::{RemoteError, split_damage};
 use ottla_storage::remote::format::ObjectId;
 use ottla_storage::remote::manifest::{Manifest, RemoteSegment};
+use tracing::{info, warn};
 
 use crate::tiers::tiering::garbage::FULL_SWEEP_EVERY;
 use crate::tiers::tiering::leader::{Claim, LedManifest};
 use crate::tiers::tiering::schedule::offloaded_end;
 use crate::tiers::tiering::upload::SegmentPlan;
 use crate::tiers::tiering::{TierError, Tiering};
-
-const LOG_TARGET: &str = "ottla::broker::tiering::audit";
 
 /// A smaller segment counts as so many bytes of the scrub, for its calls.
 const SCRUB_BYTES_MIN: u64 = 256 << 10;
@@ -41,7 +39,7 @@ impl LedManifest {
             return;
         }
         if status.damaged.is_empty() {
-            warn!(target: LOG_TARGET, partition = %self.partition, %error, "the object store has lost records");
+            warn!(partition = %self.partition, %error, "the object store has lost records");
         }
 
         status.damaged.insert(upload, error.clone());
@@ -55,7 +53,7 @@ impl LedManifest {
         let damage = damage.filter(|_| self.partition.led_epoch(self.epoch).is_ok());
         let earlier = std::mem::replace(&mut self.status().lost_page, damage.cloned());
         if let Some(error) = damage.filter(|_| earlier.is_none()) {
-            warn!(target: LOG_TARGET, partition = %self.partition, %error, "a page of the manifest is damaged");
+            warn!(partition = %self.partition, %error, "a page of the manifest is damaged");
         }
     }
 }
@@ -166,7 +164,7 @@ impl Tiering {
         let next = written.inspect_err(|_| *claim.version = None)?;
         claim.commit_replacement(next).await?;
 
-        info!(target: LOG_TARGET, partition = %led.partition, from = %segment.start, to = %segment.end,
+        info!(partition = %led.partition, from = %segment.start, to = %segment.end,
             "lost records were uploaded again from the disk");
         Ok(())
     }

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ottla_base::cause;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::store::ObjectVersion;
 use ottla_base::types::{Instant, Offset, TopicIdPartition};
-use ottla_base::{error, warn};
 use ottla_storage::partition::fetch::FetchError;
 use ottla_storage::partition::tier::Tier;
 use ottla_storage::partition::upload::LocalLog;
@@ -20,12 +20,11 @@ use ottla_storage::remote::format::manifest_key;
 use ottla_storage::remote::identity::{IDENTITY_KEY, StoreIdentity};
 use ottla_storage::remote::manifest::Manifest;
 use ottla_storage::remote::reconcile::{LeaderLog, Reconciled, reconcile};
+use tracing::{error, warn};
 
 use crate::tiers::tiering::leader::{Claim, LedManifest};
 use crate::tiers::tiering::schedule::gap_expiry_ms;
 use crate::tiers::tiering::{TierError, Tiering};
-
-const LOG_TARGET: &str = "ottla::broker::tiering::leader";
 
 const MARKS_AGE_MAX: Duration = Duration::from_secs(1);
 
@@ -118,8 +117,7 @@ impl Tiering {
 
         if let Some(from) = cut_at {
             led.status().cut_off = log.config.is_tiered().then_some(from..end);
-            error!(cause: LOST_RELAXED_RECORDS, target: LOG_TARGET,
-                partition = %led.partition, %from, to = %end,
+            error!(name: cause::LOST_RELAXED_RECORDS, partition = %led.partition, %from, to = %end,
                 "removing records from the object store that the leader lacks");
         }
         let mut state = self.state();
@@ -175,7 +173,7 @@ impl Tiering {
                     |error| error.to_string(),
                     |_| format!("{key}: the object has gone back"),
                 );
-                warn!(target: LOG_TARGET, partition = %led.partition, error, "the leader writes its manifest again");
+                warn!(partition = %led.partition, error, "the leader writes its manifest again");
                 own
             }
             (Err(error), None) => {
@@ -224,7 +222,7 @@ impl Tiering {
             && rebuilt.leader_epoch <= led.epoch
             && (rebuilt.start == manifest.start || has_expired(&manifest))
         {
-            warn!(target: LOG_TARGET, partition = %led.partition, from = %manifest.end, to = %rebuilt.end,
+            warn!(partition = %led.partition, from = %manifest.end, to = %rebuilt.end,
                 "the manifest lacks segments that the object store has, and gets them back");
             manifest = Arc::new(rebuilt);
         }
@@ -236,7 +234,7 @@ impl Tiering {
             && has_expired(&manifest)
             && attempt.is_expired
         {
-            warn!(target: LOG_TARGET, partition = %led.partition, from = %manifest.end, to = %log.start,
+            warn!(partition = %led.partition, from = %manifest.end, to = %log.start,
                 "neither the disk nor the object store has these records; they count as expired");
             led.on_deleted(log.start);
         } else {
@@ -268,7 +266,7 @@ impl Tiering {
             // The disk has the last copy.
             return Err(error.into());
         }
-        warn!(target: LOG_TARGET, partition = %led.partition, %from, %to,
+        warn!(partition = %led.partition, %from, %to,
             "the log is behind the object store, and goes on at its end");
 
         // In a task of its own, because a request that claims may be dropped at any time.

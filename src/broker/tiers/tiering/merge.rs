@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use ottla_base::types::Offset;
 use ottla_base::types::cold::ColdSort;
-use ottla_base::warn;
 use ottla_protocol::records::batch::Batch;
 use ottla_storage::log::parallel::try_each;
 use ottla_storage::log::txn_index::AbortedTxn;
@@ -19,13 +18,12 @@ use ottla_storage::remote::format::{ObjectError, ObjectId, Stored, folder_of};
 use ottla_storage::remote::manifest::RemoteSegment;
 use ottla_storage::remote::merge::{MergeRules, bytes_of};
 use ottla_storage::remote::writer::ObjectWriter;
+use tracing::warn;
 
 use crate::tiers::tiering::garbage::FULL_SWEEP_EVERY;
 use crate::tiers::tiering::leader::Claim;
 use crate::tiers::tiering::schedule::{eager_bytes, rewrites_max};
 use crate::tiers::tiering::{TierError, Tiering};
-
-const LOG_TARGET: &str = "ottla::broker::tiering";
 
 struct SourceContents {
     batches: Vec<Batch>,
@@ -155,7 +153,7 @@ impl Tiering {
             return Ok(());
         }
 
-        warn!(target: LOG_TARGET, partition = %led.partition,
+        warn!(partition = %led.partition,
             "the manifest lacks segments that the object store has, and gets them back");
         claim.commit(next).await
     }

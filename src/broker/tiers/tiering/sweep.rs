@@ -9,7 +9,6 @@ use ottla_base::env::clock::Clock;
 use ottla_base::env::store::StoreError;
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{TopicId, TopicIdPartition};
-use ottla_base::warn;
 use ottla_client::CallError;
 use ottla_storage::remote::bucket::{Bucket, RemoteCause, RemoteError, split_damage};
 use ottla_storage::remote::catalog::Catalog;
@@ -18,12 +17,11 @@ use ottla_storage::remote::format::{MANIFEST, ObjectId, Stored, TOMBSTONE, TOPIC
 use ottla_storage::remote::identity::IDENTITY_KEY;
 use ottla_storage::remote::point::RestorePoint;
 use serde::{Deserialize, Serialize};
+use tracing::warn;
 
 use crate::peers::peer_call::{BackupCall, PeerCall, PeerReply};
 use crate::tiers::tiering::garbage::FULL_SWEEP_EVERY;
 use crate::tiers::tiering::{TierError, Tiering, backup_switch};
-
-const LOG_TARGET: &str = "ottla::broker::tiering";
 
 /// The health check shall pass soon after a repair.
 const DAMAGED_INTERVAL_MAX: Duration = Duration::from_secs(30);
@@ -302,8 +300,11 @@ impl Tiering {
             }
         }
         if unknown.len() > self.state().unknown_topics.count() {
-            warn!(target: LOG_TARGET, topics = unknown.len(), first = unknown.first().map(ToString::to_string),
-                "the object store has topics that this broker never knew; they stay for object.store.quarantine.ms");
+            warn!(
+                topics = unknown.len(),
+                first = unknown.first().map(ToString::to_string),
+                "the object store has topics that this broker never knew; they stay for object.store.quarantine.ms"
+            );
         }
 
         let overdue =

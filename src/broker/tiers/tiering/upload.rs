@@ -11,7 +11,6 @@ use ottla_base::env::clock::Clock;
 use ottla_base::env::{Branches, Env};
 use ottla_base::limits::bound::{Bound, Work};
 use ottla_base::types::Offset;
-use ottla_base::warn;
 use ottla_storage::log::parallel::try_each;
 use ottla_storage::partition::fetch::FetchError;
 use ottla_storage::partition::upload::{LocalBatches, LocalLog};
@@ -21,14 +20,13 @@ use ottla_storage::remote::format::{Stored, folder_of};
 use ottla_storage::remote::identity::IDENTITY_KEY;
 use ottla_storage::remote::manifest::{Manifest, RemoteSegment};
 use ottla_storage::remote::writer::ObjectWriter;
+use tracing::warn;
 
 use crate::tiers::tiering::leader::{Claim, LedManifest};
 use crate::tiers::tiering::schedule::{
     KeptCopy, closed_end, eager_bytes, is_copy_outdated, rewrites_max, segment_bytes_max,
 };
 use crate::tiers::tiering::{TierError, Tiering};
-
-const LOG_TARGET: &str = "ottla::broker::tiering";
 
 /// What one segment is to have.
 pub(super) struct SegmentPlan {
@@ -278,7 +276,7 @@ impl Tiering {
             match copy {
                 Ok(()) => _ = copied.insert(segment.index),
                 Err(error) if is_given_up(claim, segment).await? => {
-                    warn!(target: LOG_TARGET, partition = %led.partition, %error,
+                    warn!(partition = %led.partition, %error,
                         "deleted records cannot be copied, so the restore points that have them are damaged");
                     copied.insert(segment.index);
                 }

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use ottla_admin::words::{examples, plural};
-use ottla_os::TokioEnv;
 use ottla_commands::escape::quoted;
 use ottla_commands::failure::Failure;
+use ottla_os::TokioEnv;
 
 use super::show;
 use super::trial::{add_hazards, note_changing_fields};

@@ -1,8 +1,8 @@
 //! Runs one plan and reports its verdict. A stall and a wrong value need a further run as proof.
 
 use ottla_admin::words::examples;
-use ottla_os::TokioEnv;
 use ottla_commands::failure::Failure;
+use ottla_os::TokioEnv;
 
 use super::show;
 use crate::engine::baseline::Baseline;

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use ottla_admin::schemas::{Encoder, register};
 use ottla_client::partitioner::partition_of;
+use ottla_commands::escape::quoted;
+use ottla_commands::failure::Failure;
+use ottla_commands::registry::refused;
 use ottla_protocol::records::record::Record;
 use ottla_schema::decoder::Decoder;
 use ottla_schema::frame::Part;
 use ottla_schema::rest::Error;
-use ottla_commands::escape::quoted;
-use ottla_commands::failure::Failure;
-use ottla_commands::registry::refused;
 
 use super::Testbed;
 use crate::decoding::{add_missing, decoded};

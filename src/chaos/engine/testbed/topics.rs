@@ -10,6 +10,10 @@ use ottla_client::consumer::{ConsumedRecord, Consumer};
 use ottla_client::producer::batch::Outcome;
 use ottla_client::producer::{Producer, ProducerOptions};
 use ottla_client::{Client, Topic, offsets};
+use ottla_commands::escape::quoted;
+use ottla_commands::failure::Failure;
+use ottla_commands::position::now_ms;
+use ottla_commands::refusal::{OrFail, not_done};
 use ottla_os::TokioEnv;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::end_txn_request::EndTxnRequest;
@@ -23,10 +27,6 @@ use ottla_protocol::messages::produce_request::{
 };
 use ottla_protocol::records::build::{self, BatchBuilder, BatchOptions, NewRecord};
 use ottla_protocol::wire::Text;
-use ottla_commands::escape::quoted;
-use ottla_commands::failure::Failure;
-use ottla_commands::position::now_ms;
-use ottla_commands::refusal::{OrFail, not_done};
 
 use super::Testbed;
 use crate::engine::plan::Input;

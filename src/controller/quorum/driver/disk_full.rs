@@ -7,13 +7,13 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::types::{Instant, Offset};
-use ottla_base::warn;
 use ottla_protocol::records::batch::Batch;
 use ottla_storage::directory::flusher::Flusher;
 use ottla_storage::directory::reserve::ReserveUse;
 use ottla_storage::log::append::AppendError;
 use ottla_storage::log::write_error::{WriteError, is_out_of_resources};
 use ottla_storage::log::{Log, checkpoint};
+use tracing::warn;
 
 use crate::quorum::driver::open::io_error;
 use crate::quorum::driver::{Quorum, QuorumError, Replica, Shared};

@@ -6,13 +6,14 @@
 
 use std::sync::Arc;
 
+use ottla_base::cause;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::types::{Instant, LeaderEpoch, NodeId, Offset};
-use ottla_base::{error, info};
 use ottla_storage::log::truncate::TruncateError;
 use ottla_storage::log::{Log, atomic_write};
+use tracing::{error, info};
 
 use crate::quorum::driver::error::QuorumError;
 use crate::quorum::driver::open::io_error;
@@ -125,7 +126,7 @@ impl Shared {
 
     /// Stops this replica after an error. Tasks that wait for a commit get the error.
     pub(super) fn fail(&self, why: &str) {
-        error!(cause: FAILED_OR_REFUSED_CALL, %why, "the metadata log has failed");
+        error!(name: cause::FAILED_OR_REFUSED_CALL, %why, "the metadata log has failed");
         self.flusher.take_offline(std::io::Error::other(why.to_owned()));
         let offline = self.flusher.offline().cloned();
         self.status.send_modify(|status| status.failed = offline);

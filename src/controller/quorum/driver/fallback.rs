@@ -8,10 +8,10 @@ use std::sync::Arc;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::NodeId;
-use ottla_base::warn;
 use ottla_client::CallError;
 use ottla_client::pool::{Address, Peer};
 use ottla_protocol::api::ApiKey;
+use tracing::warn;
 
 use crate::quorum::driver::{Replica, Shared};
 use crate::quorum::voters::VoterEndpoint;

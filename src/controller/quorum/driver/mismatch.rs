@@ -10,12 +10,12 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{Instant, LeaderEpoch, NodeId, Offset};
-use ottla_base::warn;
 use ottla_client::pool::Peer;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::describe_cluster_request::DescribeClusterRequest;
 use ottla_protocol::records::batch::Batch;
 use ottla_storage::log::read::ReadRequest;
+use tracing::warn;
 
 use crate::quorum::control::LogId;
 use crate::quorum::driver::{Quorum, Replica, Shared, read_fully};

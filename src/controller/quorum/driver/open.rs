@@ -12,7 +12,6 @@ use ottla_base::env::counter::Counter;
 use ottla_base::env::disk::Disk;
 use ottla_base::env::erased::DynEnv;
 use ottla_base::types::{LeaderEpoch, Offset, TopicId};
-use ottla_base::warn;
 use ottla_client::ClientOptions;
 use ottla_client::pool::ConnectionPool;
 use ottla_protocol::records::batch::Batch;
@@ -23,6 +22,7 @@ use ottla_storage::log::read::ReadRequest;
 use ottla_storage::log::recovery::CheckpointState;
 use ottla_storage::log::{Log, atomic_write};
 use tokio::sync::{Notify, watch};
+use tracing::warn;
 
 use crate::quorum::control::{self, ControlRecord, ControlState, LogId};
 use crate::quorum::driver::error::QuorumError;

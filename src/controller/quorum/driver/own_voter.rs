@@ -5,9 +5,9 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::limits::retry_warning::RetryWarning;
 use ottla_base::types::LeaderEpoch;
-use ottla_base::{info, warn};
 use ottla_client::CallError;
 use ottla_protocol::error::ErrorCode;
+use tracing::{info, warn};
 
 use crate::quorum::control::ControlState;
 use crate::quorum::driver::{Options, Quorum, Shared};

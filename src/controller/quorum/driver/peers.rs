@@ -7,7 +7,6 @@ use std::sync::Arc;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::types::{Instant, NodeId, Offset};
-use ottla_base::{debug, info, warn};
 use ottla_client::CallError;
 use ottla_client::pool::{Address, Peer};
 use ottla_protocol::api::ApiKey;
@@ -15,6 +14,7 @@ use ottla_protocol::error::ErrorCode;
 use ottla_protocol::records::batch::{Batch, BatchError};
 use ottla_protocol::wire::{self as protocol, EncodeError, Records};
 use ottla_storage::log::append::AppendError;
+use tracing::{debug, info, warn};
 
 use crate::quorum::control::{self, LogId};
 use crate::quorum::driver::mismatch::Mismatch;

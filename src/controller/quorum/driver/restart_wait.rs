@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_base::warn;
 use ottla_client::pool::Peer;
 use ottla_protocol::messages::api_versions_request::ApiVersionsRequest;
 use ottla_protocol::wire::Text;
+use tracing::warn;
 
 use crate::quorum::driver::Shared;
 

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use ottla_base::env::Env;
 use ottla_base::env::disk::Disk;
 use ottla_base::types::{DirectoryId, NodeId};
-use ottla_base::{info, warn};
 use ottla_client::pool::Peer;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::fetch_snapshot_request::{self, FetchSnapshotRequest};
 use ottla_protocol::wire::{Records, Text};
 use ottla_storage::log::deleted_files;
+use tracing::{info, warn};
 
 use crate::quorum::control::ControlState;
 use crate::quorum::driver::{Shared, probes};

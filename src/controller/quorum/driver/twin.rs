@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use ottla_base::cause;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_base::error;
 use ottla_base::types::Instant;
 use ottla_client::pool::Peer;
+use tracing::error;
 
 use crate::quorum::driver::{Quorum, Replica};
 use crate::quorum::raft::Role;
@@ -37,7 +38,7 @@ impl Replica {
             && self.twin_warning.on_failure(now).is_some()
         {
             error!(
-                cause: TWIN,
+                name: cause::TWIN,
                 node = voter.0,
                 "two processes have fetched with the id of this controller: stop one. Neither \
                 counts for a majority before the next election"

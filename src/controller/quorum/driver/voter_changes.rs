@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_base::info;
 use ottla_base::limits::bound::Bound;
 use ottla_base::text::address::format_address;
 use ottla_base::types::{LeaderEpoch, Offset};
@@ -27,6 +26,7 @@ use ottla_protocol::messages::update_raft_voter_response::UpdateRaftVoterRespons
 use ottla_protocol::records::build::{BatchBuilder, BatchOptions};
 use ottla_protocol::records::control::ControlType;
 use ottla_protocol::wire::{Request, Text};
+use tracing::info;
 
 use crate::quorum::driver::error::QuorumError;
 use crate::quorum::driver::{Quorum, Replica, Shared, format_voters};

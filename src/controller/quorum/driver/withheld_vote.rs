@@ -2,7 +2,7 @@
 
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_base::warn;
+use tracing::warn;
 
 use crate::quorum::driver::Shared;
 use crate::quorum::snapshot::SnapshotId;

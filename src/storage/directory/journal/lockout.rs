@@ -14,7 +14,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use ottla_base::warn;
+use tracing::warn;
 
 use super::replay::replay;
 use crate::directory::LogDirectory;

@@ -15,7 +15,7 @@ use std::path::Path;
 use ottla_base::env::Env;
 use ottla_base::env::disk::{Disk, File, Open};
 use ottla_base::limits::bound::Bound;
-use ottla_base::{error, info, warn};
+use tracing::{error, info, warn};
 
 use super::decision::{Action, Found, Loss, Marker, Refusal, decide};
 use super::frame::{Append, BLOCK_BYTES, Entry, UncheckedFrame};

@@ -8,8 +8,8 @@ use std::sync::OnceLock;
 use ottla_base::env::disk::{Disk, File, Open};
 use ottla_base::env::erased::disk::{DynDisk, DynFile};
 use ottla_base::types::{Offset, TopicId, TopicIdPartition};
-use ottla_base::{error, warn};
 use ottla_protocol::records::batch::BatchHeader;
+use tracing::{error, warn};
 
 use super::decision::Marker;
 use super::frame::Append;
@@ -130,7 +130,7 @@ impl<'a> Target<'a> {
         disk.sync_dir(&stray).await?;
         files.sync_names().await?;
 
-        error!(target: "ottla::directory::journal::replay",
+        error!(
             log = %self.name, %from, kept_in = %stray.display(),
             "records of the journal do not fit their log, because a file is damaged or another \
             program has changed the log; a copy is kept");

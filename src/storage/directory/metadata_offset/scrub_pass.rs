@@ -7,12 +7,12 @@ use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::sync::{Arc, MutexGuard};
 
-use ottla_base::debug;
 use ottla_base::env::disk::{Disk, File};
 use ottla_base::env::erased::disk::DynFile;
 use ottla_base::types::{Offset, TopicIdPartition};
 use ottla_protocol::records;
 use serde::{Deserialize, Serialize};
+use tracing::debug;
 
 use super::{MetadataOffsetFile, SLOT_BYTES, SLOTS};
 use crate::directory::LogDirectory;

@@ -7,7 +7,7 @@ use std::path::Path;
 use ottla_base::env::disk::{Disk, File, Open};
 use ottla_base::env::{Env, FileOf};
 use ottla_base::types::Offset;
-use ottla_base::{error, info, warn};
+use tracing::{error, info, warn};
 
 use super::cut::{Cut, Evidence, Reason};
 use super::facts::Known;

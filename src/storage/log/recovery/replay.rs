@@ -7,8 +7,8 @@ use std::ops::Range;
 use ottla_base::env::disk::{Disk, File, Open};
 use ottla_base::env::{Env, FileOf};
 use ottla_base::types::{Offset, ProducerId};
-use ottla_base::warn;
 use ottla_protocol::records::batch::BatchHeader;
+use tracing::warn;
 
 use super::step::FileName;
 use crate::log::deleted_files::remove_if_exists;

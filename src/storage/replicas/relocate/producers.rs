@@ -9,7 +9,7 @@ use std::io;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
-use ottla_base::warn;
+use tracing::warn;
 
 use super::{LogCopy, LogMove, MoveError};
 use crate::log::checkpoint::write_checkpoints;
