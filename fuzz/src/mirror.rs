@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::{env, fs, process};
 
 use bytes::Bytes;
+use ottla_base::env::erased::DynEnv;
 use ottla_base::types::{LeaderEpoch, Offset, TopicId};
 use ottla_os::{Descriptors, TokioEnv};
 use ottla_protocol::mirror::{AppendCall, is_mirrored_id};
@@ -70,15 +71,15 @@ async fn append_and_open_again(env: &TokioEnv, dir: &Path, batches: &[Batch]) {
         assert_eq!(appended.expect("the log takes what has passed the checks").end, end);
     }
 
-    let ends = |log: &Log<TokioEnv>| (log.end(), log.last_stable_offset(Offset(i64::MAX)));
+    let ends = |log: &Log| (log.end(), log.last_stable_offset(Offset(i64::MAX)));
     let before = ends(&log);
     drop(log);
     assert_eq!(ends(&open(env, dir).await), before);
 }
 
-async fn open(env: &TokioEnv, dir: &Path) -> Log<TokioEnv> {
+async fn open(env: &TokioEnv, dir: &Path) -> Log {
     let config = Arc::new(LogConfig::default());
     let known = CheckpointState::default();
-    let opened = Log::open(env.clone(), dir, TopicId([7; 16]), config, known, 0).await;
-    opened.expect("a log of mirrored batches opens").0
+    let opened = Log::open(DynEnv::new(env.clone()), dir, TopicId([7; 16]), config, known, 0).await;
+    opened.expect("a log of mirrored batches opens").log
 }

@@ -1,8 +1,8 @@
 //! One segment and the files beside it, of any bytes: it opens or it is refused. What opens reads
 //! whole, and opens the same again.
 //!
-//! The input: a byte of flags (1: the stop was clean), the recovery point, five lengths u16 (index,
-//! time index, transaction index, epochs, producers), those files, and the records.
+//! The input: a byte of flags (1: the stop was clean, 2: Kafka wrote the files), the recovery
+//! point, five lengths u16 (index, time index, transaction index, epochs, producers), those files, and the records.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::{env, fs, process};
 
 use ottla_base::env::disk::File;
+use ottla_base::env::erased::DynEnv;
 use ottla_base::types::{Offset, TopicId};
 use ottla_os::{Descriptors, TokioEnv};
 use ottla_protocol::records::batch::Batch;
@@ -44,8 +45,8 @@ pub fn recovery(data: &[u8]) {
         clean_shutdown: head[0] & 1 != 0,
         recovery_point: Offset(head[1].into()),
         durable_end: Offset(head[1].into()),
-        log_start: Offset(0),
-        cleaned_end: None,
+        synced_end: Offset(head[1].into()),
+        is_from_kafka: head[0] & 2 != 0,
         ..CheckpointState::default()
     };
     let runtime = TokioEnv::runtime().unwrap();
@@ -66,7 +67,7 @@ async fn opened(
     known: CheckpointState,
 ) -> Result<(Offset, Vec<Batch>), OpenError> {
     let config = Arc::new(LogConfig::default());
-    let (log, _) = Log::open(env.clone(), dir, ID, config, known, 0).await?;
+    let log = Log::open(DynEnv::new(env.clone()), dir, ID, config, known, 0).await?.log;
     let (mut from, limit) = (log.start(), log.end());
     let mut batches = Vec::new();
     let _ = log.last_stable_offset(limit);

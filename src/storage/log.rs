@@ -17,7 +17,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ottla_base::env::disk::File;
-use ottla_base::env::{Branches, Env, FileOf};
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::erased::disk::DynFile;
+use ottla_base::env::{Branches, Env};
 use ottla_base::limits::bound::{Bound, Work};
 use ottla_base::types::{Instant, LeaderEpoch, Offset};
 use serde::{Deserialize, Serialize};
@@ -45,7 +47,6 @@ use crate::log::write_error::is_out_of_resources;
 mod active_segment;
 pub mod append;
 pub mod atomic_write;
-mod boxed;
 pub mod checkpoint;
 pub mod checkpoint_file;
 pub mod checksums;
@@ -93,14 +94,14 @@ pub mod writeback;
 mod tests;
 
 /// The records of one partition, and their state.
-pub struct Log<E: Env> {
+pub struct Log {
     config: Arc<LogConfig>,
-    segments: Segments<E>,
+    segments: Segments,
     offsets: LogOffsets,
     epochs: LeaderEpochs,
     producers: ProducerStates,
-    pending_flush: PendingFlush<FileOf<E>>,
-    pending_checkpoint: PendingCheckpoint<FileOf<E>>,
+    pending_flush: PendingFlush<DynFile>,
+    pending_checkpoint: PendingCheckpoint<DynFile>,
     /// Everything below was cleaned. `None` if the log was never cleaned: then no offsets are missing
     /// between batches, unless the topic is compacted.
     cleaned_end: Option<Offset>,
@@ -153,8 +154,8 @@ impl Default for LogConfig {
 }
 
 /// The state of the log.
-impl<E: Env> Log<E> {
-    pub fn env(&self) -> &E {
+impl Log {
+    pub fn env(&self) -> &DynEnv {
         self.segments.env()
     }
 
@@ -333,10 +334,10 @@ impl<E: Env> Log<E> {
 }
 
 /// Reading.
-impl<E: Env> Log<E> {
+impl Log {
     /// Plans a read. For an offset between the limit and the end of the log, the result is empty, without
     /// an error.
-    pub fn read(&self, wanted: &ReadRequest) -> Result<ReadPlan<E>, OffsetOutOfRange> {
+    pub fn read(&self, wanted: &ReadRequest) -> Result<ReadPlan, OffsetOutOfRange> {
         let (requested, start, end) = (wanted.from, self.start(), self.end());
         if requested < start || requested > end {
             return Err(OffsetOutOfRange { requested, start, end });
@@ -345,7 +346,7 @@ impl<E: Env> Log<E> {
     }
 
     /// Leaves out the part of a batch with which a read of recent records ends. Its reader would fetch that again.
-    pub(crate) fn cut_to_whole_batches(&self, plan: &mut ReadPlan<E>) {
+    pub(crate) fn cut_to_whole_batches(&self, plan: &mut ReadPlan) {
         if let ReadPlan::Ready(slice) = plan
             && slice.len < slice.available
             && let Ok(at) = u32::try_from(slice.at)
@@ -360,7 +361,7 @@ impl<E: Env> Log<E> {
     pub(crate) fn read_undeleted(
         &self,
         wanted: &ReadRequest,
-    ) -> Result<ReadPlan<E>, OffsetOutOfRange> {
+    ) -> Result<ReadPlan, OffsetOutOfRange> {
         match (self.first_base()..self.start()).contains(&wanted.from) {
             true => Ok(ReadPlan::new(&self.segments, wanted, self.end(), self.has_gaps())),
             false => self.read(wanted),
@@ -368,14 +369,14 @@ impl<E: Env> Log<E> {
     }
 
     /// Prepares a search by time.
-    pub fn timestamp_lookup(&self) -> TimestampLookup<E> {
+    pub fn timestamp_lookup(&self) -> TimestampLookup {
         let (start, end) = (self.start(), self.end());
         TimestampLookup::new(self.segments.view(end, [start, end]), start, self.has_gaps())
     }
 }
 
 /// Flushes and checkpoints.
-impl<E: Env> Log<E> {
+impl Log {
     /// Whether the log keeps a copy of small appends for `begin_small_flush`. A log that is seldom
     /// flushed would only hold memory with it.
     pub fn use_journal(&mut self, is_used: bool) {
@@ -383,7 +384,7 @@ impl<E: Env> Log<E> {
     }
 
     /// Begins a flush through the journal, if that is enough. It ends with `on_flushed`, too.
-    pub fn begin_small_flush(&mut self) -> Unflushed<FileOf<E>> {
+    pub fn begin_small_flush(&mut self) -> Unflushed<DynFile> {
         let end = self.end();
         if !self.is_dirty() && self.durable_end() == end {
             return Unflushed::Nothing;
@@ -404,20 +405,20 @@ impl<E: Env> Log<E> {
     }
 
     /// The active segment, if its next sync would write so much that it delays small ones.
-    pub(crate) fn bulk_to_write(&self) -> Option<FileOf<E>> {
+    pub(crate) fn bulk_to_write(&self) -> Option<DynFile> {
         self.segments.active().log_if_open().filter(|file| file.needs_write_out()).cloned()
     }
 
     /// For a log that is flushed no more: adds the segments whose records are in the journal. Their
     /// directory may be kept under another name, where no replay finds it.
-    pub(crate) fn add_journaled_segments(&mut self, batch: &mut FlushBatch<FileOf<E>>) {
+    pub(crate) fn add_journaled_segments(&mut self, batch: &mut FlushBatch<DynFile>) {
         let active = self.segments.active().log_if_open();
         self.pending_flush.take_journaled(active).into_iter().for_each(|file| batch.add_file(file));
     }
 
     /// Adds the unsynced files to `batch`. Returns the end offset that is durable once the batch is synced.
     /// `None` if there is nothing to sync.
-    pub fn begin_flush(&mut self, batch: &mut FlushBatch<FileOf<E>>) -> Option<Offset> {
+    pub fn begin_flush(&mut self, batch: &mut FlushBatch<DynFile>) -> Option<Offset> {
         let end = self.end();
         if !self.is_dirty() && self.in_place_end() == end {
             return None;
@@ -448,7 +449,7 @@ impl<E: Env> Log<E> {
     }
 
     /// The file of the active segment, and how many of its bytes are durable, if that is known without a read.
-    pub(crate) fn durable_bytes(&self) -> Option<(&FileOf<E>, u32)> {
+    pub(crate) fn durable_bytes(&self) -> Option<(&DynFile, u32)> {
         let active = self.segments.active();
         let durable_end = Some(self.durable_end()).filter(|end| *end > active.base())?;
         active.log_if_open().zip(active.recent_position(durable_end, self.end()))
@@ -488,7 +489,7 @@ impl<E: Env> Log<E> {
     /// Begins a checkpoint, which bounds how much recovery has to read. To be called every few seconds
     /// while the log has new records, and after about 256 MiB in one directory. `None` if a checkpoint
     /// would change nothing.
-    pub fn begin_checkpoint(&mut self) -> io::Result<Option<LogCheckpoint<E>>> {
+    pub fn begin_checkpoint(&mut self) -> io::Result<Option<LogCheckpoint>> {
         let moves = self.recovery_point() < self.in_place_end() || self.has_unwritten_indexes();
         // The state of a log that has failed does not describe its records.
         if self.failed || (!moves && !self.pending_checkpoint.has_changes()) {
@@ -506,7 +507,7 @@ impl<E: Env> Log<E> {
 
     /// Completes the files of a log at a shutdown, after its last flush. The recovery point will be the end
     /// of the log, so the next start reads almost nothing. On a full disk, optional files are not created.
-    pub fn begin_close(&mut self, disk_is_full: bool) -> io::Result<Option<LogCheckpoint<E>>> {
+    pub fn begin_close(&mut self, disk_is_full: bool) -> io::Result<Option<LogCheckpoint>> {
         if self.failed {
             // Recovery will determine the state of the log.
             return Ok(None);
@@ -531,7 +532,7 @@ impl<E: Env> Log<E> {
 
     /// Snapshots are written and removed here, under the lock of the log, so a truncation knows all of them. One
     /// that it missed would later pass for the state after other records.
-    fn checkpoint(&mut self, with_snapshot: bool) -> io::Result<LogCheckpoint<E>> {
+    fn checkpoint(&mut self, with_snapshot: bool) -> io::Result<LogCheckpoint> {
         self.segments.cut_txn_index()?;
         let point = self.recovery_point();
 
@@ -568,15 +569,15 @@ impl<E: Env> Log<E> {
     }
 
     /// To be called when the disk was full. The next checkpoint then includes the work of this one.
-    pub fn on_checkpoint_abandoned(&mut self, abandoned: LogCheckpoint<E>) {
+    pub fn on_checkpoint_abandoned(&mut self, abandoned: LogCheckpoint) {
         self.pending_checkpoint.abandon_checkpoint(abandoned.into_changes());
     }
 }
 
 /// Deletions and truncations.
-impl<E: Env> Log<E> {
+impl Log {
     /// Measures segments whose size and age are unknown. `None` if all are known.
-    pub fn begin_measure(&self) -> Option<SegmentMeasurement<E>> {
+    pub fn begin_measure(&self) -> Option<SegmentMeasurement> {
         SegmentMeasurement::new(self, self.segments.unmeasured(), TimeCheck::Quick)
     }
 
@@ -586,7 +587,7 @@ impl<E: Env> Log<E> {
         &self,
         from: Offset,
         before_ms: i64,
-    ) -> Option<SegmentMeasurement<E>> {
+    ) -> Option<SegmentMeasurement> {
         let base = self.segments.first_unchecked(from, before_ms)?;
         SegmentMeasurement::new(self, vec![base], TimeCheck::Full)
     }
@@ -636,7 +637,7 @@ impl<E: Env> Log<E> {
         &mut self,
         high_watermark: Offset,
         now_ms: i64,
-    ) -> io::Result<Option<SegmentDeletion<E>>> {
+    ) -> io::Result<Option<SegmentDeletion>> {
         let Some(segments) = self.checked_summaries() else { return Ok(None) };
         let (config, start) = (&self.config, self.start());
         let expired = retention::expired(&segments, config, start, high_watermark, now_ms);
@@ -649,7 +650,7 @@ impl<E: Env> Log<E> {
         expired: usize,
         rolls: bool,
         now_ms: i64,
-    ) -> io::Result<Option<SegmentDeletion<E>>> {
+    ) -> io::Result<Option<SegmentDeletion>> {
         let mut count = expired.min(self.segments.closed_count());
         if rolls {
             match self.roll(self.end(), now_ms) {
@@ -663,7 +664,7 @@ impl<E: Env> Log<E> {
     }
 
     /// To be called when the files of `deletion` were renamed durably. The log then begins after them.
-    pub fn on_segments_deleted(&mut self, deletion: &SegmentDeletion<E>) {
+    pub fn on_segments_deleted(&mut self, deletion: &SegmentDeletion) {
         self.segments.delete_before(deletion.next());
         self.pending_checkpoint.on_snapshots_deleted(deletion.bases());
         self.pending_checkpoint.on_segments_deleted(deletion.next());
@@ -673,7 +674,7 @@ impl<E: Env> Log<E> {
 
     /// Prepares the removal of all records from `to` on. `None` if there are none, or if all records must
     /// be removed: then the caller uses `truncate_fully_and_start_at`.
-    pub fn begin_truncate(&mut self, to: Offset) -> io::Result<Option<Truncation<E>>> {
+    pub fn begin_truncate(&mut self, to: Offset) -> io::Result<Option<Truncation>> {
         if to >= self.end() || to <= self.first_offset() {
             return Ok(None);
         }
@@ -686,7 +687,7 @@ impl<E: Env> Log<E> {
     pub fn begin_truncate_segments_after(
         &mut self,
         start: Offset,
-    ) -> io::Result<Option<Truncation<E>>> {
+    ) -> io::Result<Option<Truncation>> {
         let start = start.max(self.first_offset());
         if self.segments.active().base() <= start {
             return Ok(None);
@@ -694,7 +695,7 @@ impl<E: Env> Log<E> {
         self.prepare_truncation(self.segment_of(start).1).map(Some)
     }
 
-    fn prepare_truncation(&mut self, to: Offset) -> io::Result<Truncation<E>> {
+    fn prepare_truncation(&mut self, to: Offset) -> io::Result<Truncation> {
         self.segments.check_indexes_written()?;
         self.segments.cut_txn_index()?;
         self.segments.write_index()?;

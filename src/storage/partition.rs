@@ -99,7 +99,7 @@ pub struct Partition {
 }
 
 struct State {
-    log: Log<DynEnv>,
+    log: Log,
     /// Only `Partition::apply` changes this, because it also executes the effects.
     replica: Replica,
     /// A buffer for the effects of one event.
@@ -154,7 +154,7 @@ impl Partition {
         env: &DynEnv,
         name: (Arc<str>, TopicId, i32),
         local_id: NodeId,
-        log: Log<DynEnv>,
+        log: Log,
         high_watermark: Offset,
         config: Arc<TopicConfig>,
         flusher: Flusher,

@@ -24,7 +24,7 @@ use ottla_storage::directory::startup::Copies;
 use ottla_storage::log::flush_batch::FlushBatch;
 use ottla_storage::log::parallel::try_each;
 use ottla_storage::log::producer_state::AppendOrigin;
-use ottla_storage::log::recovery::KnownState;
+use ottla_storage::log::recovery::CheckpointState;
 use ottla_storage::log::small_appends::Unflushed;
 use ottla_storage::log::writeback::{SegmentPrefix, Writeback};
 use ottla_storage::log::{Log, LogConfig};
@@ -45,7 +45,7 @@ struct OwnedLog {
     place: usize,
     id: TopicIdPartition,
     env: DynEnv,
-    log: Mutex<Log<DynEnv>>,
+    log: Mutex<Log>,
     flags: FlushFlags,
     flusher: Flusher,
     shared: Shared,
@@ -113,7 +113,7 @@ async fn open_directory(env: &DynEnv) -> Outcome<LogDirectory> {
     Ok(LogDirectory::open(env, files).await?)
 }
 
-async fn read_segments(log: &Log<DynEnv>) -> Outcome<Vec<Bytes>> {
+async fn read_segments(log: &Log) -> Outcome<Vec<Bytes>> {
     let disk = log.env().disk();
     let mut batches = Vec::new();
     for entry in disk.list(log.dir())? {
@@ -146,7 +146,7 @@ impl OwnedLog {
             _ => (TopicId([7; 16]), place as i32),
         };
         let config = Arc::new(LogConfig { segment_bytes: SEGMENT_BYTES, ..LogConfig::default() });
-        let opening = Log::recover_boxed(env.clone(), &dir, id.0, config, KnownState::default(), 0);
+        let opening = Log::open(env.clone(), &dir, id.0, config, CheckpointState::default(), 0);
         let mut log = opening.await?.log;
         let is_foreign = shared.lock().is_foreign;
         log.use_journal(!is_foreign);
@@ -170,7 +170,7 @@ impl OwnedLog {
         change(&mut self.shared.lock().logs[self.place]);
     }
 
-    fn log(&self) -> MutexGuard<'_, Log<DynEnv>> {
+    fn log(&self) -> MutexGuard<'_, Log> {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -226,8 +226,7 @@ impl OwnedLog {
     }
 
     async fn flush(self: &Arc<Self>) -> Outcome {
-        let is_flushed =
-            |log: &Log<DynEnv>| log.durable_end() == log.end() && !log.is_truncation_pending();
+        let is_flushed = |log: &Log| log.durable_end() == log.end() && !log.is_truncation_pending();
         while !is_flushed(&self.log()) {
             self.flusher.request_flush(self)?;
             self.env.clock().sleep(POLL_INTERVAL).await;

@@ -50,7 +50,7 @@ pub fn expect_equal<T: Debug + PartialEq>(what: &str, found: T, expected: T) -> 
 }
 
 /// Compares what the log keeps in memory.
-pub fn compare_state(log: &Log<DynEnv>, list: &List) -> Outcome {
+pub fn compare_state(log: &Log, list: &List) -> Outcome {
     expect_equal("the offsets", log.start()..log.end(), list.start..list.end())?;
 
     compare_epochs(log, list)
@@ -72,7 +72,7 @@ pub fn compare_state(log: &Log<DynEnv>, list: &List) -> Outcome {
     Ok(())
 }
 
-fn compare_epochs(log: &Log<DynEnv>, list: &List) -> Outcome {
+fn compare_epochs(log: &Log, list: &List) -> Outcome {
     let from = if list.has_lost_epochs { list.start.max(list.cleaned_end) } else { list.start };
     let batches = list.batches_from(from);
     for of_epoch in batches.chunk_by(|one, next| one.leader_epoch() == next.leader_epoch()) {
@@ -89,7 +89,7 @@ fn compare_epochs(log: &Log<DynEnv>, list: &List) -> Outcome {
     expect_equal("the latest leader epoch", log.latest_epoch(), Some(last.leader_epoch()))
 }
 
-fn compare_producer(log: &Log<DynEnv>, list: &List, producer: ProducerId) -> Outcome {
+fn compare_producer(log: &Log, list: &List, producer: ProducerId) -> Outcome {
     let expired_end = list.expired_ends.get(&producer).copied().unwrap_or_default();
     let must_be_known = |batch: &&Batch| batch.base_offset() >= expired_end;
     let last = list.batches_of(producer).next();
@@ -132,7 +132,7 @@ fn compare_producer(log: &Log<DynEnv>, list: &List, producer: ProducerId) -> Out
 }
 
 /// Compares what the log reads from its files.
-pub async fn compare_records(log: &Log<DynEnv>, list: &List, prng: &mut Prng) -> Outcome {
+pub async fn compare_records(log: &Log, list: &List, prng: &mut Prng) -> Outcome {
     let anywhere = Offset(prng.between(list.start.0 as u64..list.end().0 as u64 + 1) as i64);
     let from = *prng.pick(&[list.start, anywhere]);
     let bytes_max = *prng.pick(&[1, 500, 1 << 20, 1 << 20]);
@@ -147,7 +147,7 @@ pub async fn compare_records(log: &Log<DynEnv>, list: &List, prng: &mut Prng) ->
 }
 
 /// Reads the whole log, and looks up its largest timestamp.
-pub async fn compare_all_records(log: &Log<DynEnv>, list: &List) -> Outcome {
+pub async fn compare_all_records(log: &Log, list: &List) -> Outcome {
     compare_records_from(log, list, list.start, 1 << 20).await?;
 
     let timestamps = list.batches_from(list.start).iter().map(|batch| batch.max_timestamp_ms());
@@ -157,12 +157,7 @@ pub async fn compare_all_records(log: &Log<DynEnv>, list: &List) -> Outcome {
     }
 }
 
-async fn compare_records_from(
-    log: &Log<DynEnv>,
-    list: &List,
-    from: Offset,
-    bytes_max: u32,
-) -> Outcome {
+async fn compare_records_from(log: &Log, list: &List, from: Offset, bytes_max: u32) -> Outcome {
     let uncleaned = from.max(list.cleaned_end);
     let batches = read(log, uncleaned..list.end(), bytes_max, Isolation::Uncommitted).await?;
     if batches != list.batches_from(uncleaned) {
@@ -198,7 +193,7 @@ fn latest(records: &[Record]) -> BTreeMap<&Option<Bytes>, Offset> {
     offsets
 }
 
-async fn compare_lookup(log: &Log<DynEnv>, list: &List, timestamp_ms: i64) -> Outcome {
+async fn compare_lookup(log: &Log, list: &List, timestamp_ms: i64) -> Outcome {
     // The list does not know which records a compaction has removed.
     if list.cleaned_end > list.start {
         return Ok(());
@@ -215,7 +210,7 @@ async fn compare_lookup(log: &Log<DynEnv>, list: &List, timestamp_ms: i64) -> Ou
 
 /// The batches that a consumer does not skip.
 async fn read(
-    log: &Log<DynEnv>,
+    log: &Log,
     offsets: Range<Offset>,
     bytes_max: u32,
     isolation: Isolation,

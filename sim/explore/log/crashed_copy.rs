@@ -200,7 +200,7 @@ impl CrashedCopy {
     /// The log may be refused. Either way it must keep what a repair needs, and hide no loss.
     fn judge_damaged_records(
         &self,
-        opened: Result<RecoveredLog<DynEnv>, OpenError>,
+        opened: Result<RecoveredLog, OpenError>,
         spared: &[Batch],
         disk: &NodeDisk,
     ) -> Outcome {

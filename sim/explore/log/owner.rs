@@ -25,7 +25,7 @@ use ottla_storage::log::cleaner::CleanerOptions;
 use ottla_storage::log::cleaner::throttle::Throttle;
 use ottla_storage::log::flush_batch::FlushBatch;
 use ottla_storage::log::producer_state::AppendOrigin;
-use ottla_storage::log::recovery::{CheckpointState, KnownState, OpenError, RecoveredLog};
+use ottla_storage::log::recovery::{CheckpointState, OpenError, RecoveredLog};
 use ottla_storage::log::txn_marker::TxnMarker;
 use ottla_storage::log::{Log, LogConfig};
 
@@ -121,7 +121,7 @@ pub struct Memory {
 pub struct Shared(pub Arc<Mutex<Memory>>);
 
 struct Owner {
-    log: Log<DynEnv>,
+    log: Log,
     disk: NodeDisk,
     shared: Shared,
     prng: Prng,
@@ -133,11 +133,11 @@ impl Durable {
         env: DynEnv,
         synced_by_owner: bool,
         now_ms: i64,
-    ) -> Result<RecoveredLog<DynEnv>, OpenError> {
-        let checkpoints = CheckpointState { synced_by_owner, ..self.checkpoints };
-        let known = KnownState { checkpoints, synced_end: self.synced_end, ..Default::default() };
+    ) -> Result<RecoveredLog, OpenError> {
+        let known =
+            CheckpointState { synced_by_owner, synced_end: self.synced_end, ..self.checkpoints };
         let config = self.config.clone();
-        Log::recover_boxed(env, Path::new(LOG_DIR), self.topic, config, known, now_ms).await
+        Log::open(env, Path::new(LOG_DIR), self.topic, config, known, now_ms).await
     }
 
     fn is_metadata(&self) -> bool {
@@ -407,7 +407,7 @@ impl Owner {
         self.finish_checkpoint(checkpoint).await
     }
 
-    async fn finish_checkpoint(&mut self, checkpoint: Option<LogCheckpoint<DynEnv>>) -> Outcome {
+    async fn finish_checkpoint(&mut self, checkpoint: Option<LogCheckpoint>) -> Outcome {
         let mut begun = Vec::from_iter(checkpoint);
         for done in write_checkpoints(self.log.env(), Path::new(DIRECTORY), &mut begun).await? {
             self.log.on_checkpointed(done);

@@ -159,7 +159,7 @@ struct Shared {
 
 struct Replica {
     raft: Raft,
-    log: Log<DynEnv>,
+    log: Log,
     /// The complete snapshots, oldest first.
     snapshots: Vec<SnapshotId>,
     /// The one from which the log is about to restart.

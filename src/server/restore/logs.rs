@@ -7,7 +7,6 @@ use std::sync::Arc;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::disk::Disk;
-use ottla_base::env::erased::DynEnv;
 use ottla_base::env::store::StoreError;
 use ottla_base::types::{LeaderEpoch, Offset};
 use ottla_config::sources::builder::StartupConfig;
@@ -62,10 +61,10 @@ impl LogWriter<'_> {
         // The log may begin in the middle of a batch.
         let log_start = next.as_ref().map_or(stored.cut.end, |it| it[0].base_offset().min(start));
         let known = CheckpointState { log_start, ..CheckpointState::default() };
-        let (mut log, _) =
-            Log::open_boxed(env.clone(), &path, topic.id, config.clone().into(), known, now_ms)
-                .await
-                .map_err(|it| failed(&it))?;
+        let mut log = Log::open(env.clone(), &path, topic.id, config.clone().into(), known, now_ms)
+            .await
+            .map_err(|it| failed(&it))?
+            .log;
         while let Some(some) = next {
             // The batches may be from before a smaller `segment.bytes`.
             config.segment_bytes =
@@ -170,8 +169,8 @@ impl LogWriter<'_> {
 }
 
 async fn checkpoint(
-    log: &mut Log<DynEnv>,
-    begin: fn(&mut Log<DynEnv>) -> io::Result<Option<LogCheckpoint<DynEnv>>>,
+    log: &mut Log,
+    begin: fn(&mut Log) -> io::Result<Option<LogCheckpoint>>,
 ) -> io::Result<()> {
     log.flush().await?;
     let mut begun = Vec::from_iter(begin(log)?);

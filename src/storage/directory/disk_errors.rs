@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_base::env::erased::DynEnv;
 use tracing::warn;
 
 use crate::directory::flusher::Flusher;
@@ -57,7 +56,7 @@ impl Flusher {
     /// A log that cannot be appended to has nothing left to sync, so no failed sync would ever
     /// hand its partition to another broker, or end a node that cannot follow the metadata.
     #[cold]
-    pub fn on_append_error(&self, log: &mut Log<DynEnv>, error: &io::Error) {
+    pub fn on_append_error(&self, log: &mut Log, error: &io::Error) {
         if is_out_of_resources(error) {
             return self.warn_disk_full(error);
         }
@@ -104,7 +103,7 @@ mod tests {
         memory.disk().put(&path.with_file_name("meta.properties"), Vec::new());
         memory.disk().create_dir_all(path).unwrap();
         let created =
-            Log::create_boxed(env.clone(), path, TopicId([1; 16]), Arc::default(), Offset(0), 0);
+            Log::create_anew(env.clone(), path, TopicId([1; 16]), Arc::default(), Offset(0), 0);
         let mut log = created.await.unwrap();
         let flusher = Flusher::start(&env, Path::new("/data"), DirectoryId([1; 16]));
 

@@ -341,8 +341,8 @@ impl Flusher {
     /// operations that free more. Leaders, followers and moves all append through this.
     pub(crate) fn append_if_space<T>(
         &self,
-        log: &mut Log<DynEnv>,
-        append: impl FnOnce(&mut Log<DynEnv>) -> Result<T, AppendError>,
+        log: &mut Log,
+        append: impl FnOnce(&mut Log) -> Result<T, AppendError>,
     ) -> Result<T, AppendError> {
         let _running = self.begin_write();
         let appended = match self.reserve().is_intact() {

@@ -19,7 +19,7 @@ use super::name::{LogState, METADATA_TOPIC, TopicPartition};
 use super::offset_checkpoint::{CheckpointOffsets, OffsetCheckpoint};
 use super::startup::Copies;
 use super::{from_kafka, read_checkpoint};
-use crate::log::recovery::{CheckpointState, KnownState, OpenError, Preview, PreviewEnding};
+use crate::log::recovery::{CheckpointState, OpenError, Preview, PreviewEnding};
 use crate::log::{Log, LogConfig};
 
 /// What the files of the directory alone do not tell.
@@ -161,7 +161,7 @@ fn is_in_any(
 async fn preview_log(
     files: &DirectoryFiles,
     name: &TopicPartition,
-    state: KnownState,
+    state: CheckpointState,
     node: &Node<'_>,
 ) -> LogPreview {
     let env = files.env().clone();
@@ -169,12 +169,11 @@ async fn preview_log(
     let unknown = |why: &str| LogPreview { unknown: Some(why.to_owned()), ..LogPreview::default() };
 
     if name.topic == METADATA_TOPIC {
-        let checkpoints = CheckpointState {
+        let state = CheckpointState {
             recovery_point: node.metadata_snapshot_end,
             durable_end: node.metadata_committed_end,
             ..CheckpointState::default()
         };
-        let state = KnownState { checkpoints, ..KnownState::default() };
         return Log::preview(env, &path, TopicId::METADATA, Arc::default(), state).await.into();
     }
 
@@ -201,7 +200,7 @@ fn replica_state(
     checkpoints: &Checkpoints,
     name: &TopicPartition,
     is_left_by_kafka: bool,
-) -> KnownState {
+) -> CheckpointState {
     let entry = |which: OffsetCheckpoint| checkpoints.get(&which)?.offsets.get(name).copied();
     let offsets = CheckpointOffsets::from_entries(entry);
 
@@ -213,11 +212,10 @@ fn replica_state(
     let high_watermarks = checkpoints.get(&OffsetCheckpoint::Replication);
     let has_synced_high_watermarks =
         !is_from_kafka && high_watermarks.is_none_or(|stored| !stored.is_foreign);
-    KnownState {
-        checkpoints: offsets.state(),
+    CheckpointState {
         synced_end: offsets.synced_end(has_synced_high_watermarks),
-        trusts_base_offsets: false,
         is_from_kafka,
+        ..offsets.state()
     }
 }
 

@@ -5,8 +5,9 @@
 
 use std::io::{self, IoSlice};
 
+use ottla_base::env::Branches;
 use ottla_base::env::disk::File;
-use ottla_base::env::{Branches, Env, FileOf};
+use ottla_base::env::erased::disk::DynFile;
 use ottla_base::limits::bound::Bound;
 use ottla_base::types::{LeaderEpoch, Offset};
 use ottla_protocol::records::batch::{Batch, BatchError, BatchHeader, HEADER_BYTES};
@@ -57,7 +58,7 @@ pub enum AppendError {
     TruncationUnsynced,
 }
 
-impl<E: Env> Log<E> {
+impl Log {
     /// Appends a batch that passed validation at the end of the log, as the leader of `epoch`. The offset
     /// and epoch are set in the header; the records are not copied.
     pub fn append_as_leader(
@@ -268,7 +269,7 @@ impl<E: Env> Log<E> {
     }
 
     /// Opens the transaction index for a change, which the next checkpoint makes durable.
-    fn open_txn_index(&mut self) -> io::Result<FileOf<E>> {
+    fn open_txn_index(&mut self) -> io::Result<DynFile> {
         let (file, is_new) = self.segments.open_txn_index()?;
         if is_new {
             self.pending_flush.on_directory_changed();
@@ -333,7 +334,7 @@ impl<E: Env> Log<E> {
 
     /// Removes the files of a roll that has failed, whatever its error was. The old segment may go
     /// on beyond `base`, and a start would then take these files for its end.
-    fn undo_roll(&mut self, base: Offset, snapshot: Option<FileOf<E>>) {
+    fn undo_roll(&mut self, base: Offset, snapshot: Option<DynFile>) {
         self.failed |= self.segments.remove_unused(base).is_err();
         self.pending_flush.on_directory_changed();
 

@@ -6,8 +6,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ottla_base::env::Env;
 use ottla_base::env::disk::{Disk, File};
-use ottla_base::env::{Env, FileOf};
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::erased::disk::DynFile;
 use ottla_base::limits::bound::Bound;
 use ottla_base::types::Offset;
 use serde::{Deserialize, Serialize};
@@ -308,7 +310,7 @@ impl<F: Clone> PendingCheckpoint<F> {
     }
 }
 
-impl<E: Env> Log<E> {
+impl Log {
     /// To be called before `begin_close` on a disk without inodes. The files of the epochs and of
     /// the checksums are then replaced if they exist, and not created. A start reads the epochs
     /// from the batches if their file is missing.
@@ -333,12 +335,12 @@ pub struct Changes<F> {
 
 /// The files that must be written, synced and renamed before the recovery point may rise. This is executed
 /// outside the lock. Then the caller calls `on_checkpointed` or `on_checkpoint_abandoned` of the log.
-pub struct LogCheckpoint<E: Env> {
-    env: E,
+pub struct LogCheckpoint {
+    env: DynEnv,
     dir: PathBuf,
-    changes: Changes<FileOf<E>>,
+    changes: Changes<DynFile>,
     /// Index files of the active segment, and those that the checkpoint writes.
-    files: Vec<FileOf<E>>,
+    files: Vec<DynFile>,
     epochs: Option<LeaderEpochs>,
     indexes: Arc<UnwrittenIndexes>,
     recovery_point: Offset,
@@ -353,14 +355,14 @@ pub struct CompletedCheckpoint {
     pub(super) bytes: u64,
 }
 
-impl<E: Env> LogCheckpoint<E> {
+impl LogCheckpoint {
     /// A checkpoint with these `changes`.
     pub(super) fn new(
-        segments: &Segments<E>,
+        segments: &Segments,
         offsets: &LogOffsets,
-        changes: Changes<FileOf<E>>,
+        changes: Changes<DynFile>,
         epochs: &LeaderEpochs,
-    ) -> LogCheckpoint<E> {
+    ) -> LogCheckpoint {
         LogCheckpoint {
             env: segments.env().clone(),
             dir: segments.dir().to_path_buf(),
@@ -379,7 +381,7 @@ impl<E: Env> LogCheckpoint<E> {
     }
 
     /// Returns the changes that the checkpoint took over.
-    pub(super) fn into_changes(self) -> Changes<FileOf<E>> {
+    pub(super) fn into_changes(self) -> Changes<DynFile> {
         self.changes
     }
 
@@ -406,7 +408,7 @@ impl<E: Env> LogCheckpoint<E> {
         Ok(())
     }
 
-    fn files_to_sync(&self) -> impl Iterator<Item = &FileOf<E>> {
+    fn files_to_sync(&self) -> impl Iterator<Item = &DynFile> {
         self.changes.files.iter().map(PendingFile::file).chain(&self.files)
     }
 
@@ -482,19 +484,19 @@ pub(crate) enum Pace {
 /// Executes checkpoints of logs in one log directory. Returns a `CompletedCheckpoint` for each. If the disk
 /// is full, `checkpoints` still has all of them, and the caller abandons them. After any other error the
 /// directory must go offline.
-pub async fn write_checkpoints<E: Env>(
-    env: &E,
+pub async fn write_checkpoints(
+    env: &DynEnv,
     directory: &Path,
-    checkpoints: &mut Vec<LogCheckpoint<E>>,
+    checkpoints: &mut Vec<LogCheckpoint>,
 ) -> Result<Vec<CompletedCheckpoint>, WriteError> {
     write_checkpoints_at(Pace::Quick, env, directory, checkpoints).await
 }
 
-pub(crate) async fn write_checkpoints_at<E: Env>(
+pub(crate) async fn write_checkpoints_at(
     pace: Pace,
-    env: &E,
+    env: &DynEnv,
     directory: &Path,
-    checkpoints: &mut Vec<LogCheckpoint<E>>,
+    checkpoints: &mut Vec<LogCheckpoint>,
 ) -> Result<Vec<CompletedCheckpoint>, WriteError> {
     let at_once = env.bound(Bound::LogsSyncedSingly);
     let single_max =
@@ -526,10 +528,10 @@ pub(crate) async fn write_checkpoints_at<E: Env>(
 
 /// Runs `work` for each log. For hundreds of logs these are many system calls, so they run on another
 /// thread.
-async fn for_each<E: Env>(
-    env: &E,
-    checkpoints: &mut Vec<LogCheckpoint<E>>,
-    step: fn(&mut LogCheckpoint<E>) -> io::Result<()>,
+async fn for_each(
+    env: &DynEnv,
+    checkpoints: &mut Vec<LogCheckpoint>,
+    step: fn(&mut LogCheckpoint) -> io::Result<()>,
 ) -> Result<(), WriteError> {
     if checkpoints.len() <= WRITTEN_INLINE_MAX {
         return checkpoints.iter_mut().try_for_each(step).map_err(WriteError::of_write);

@@ -10,7 +10,6 @@
 
 use std::io;
 
-use ottla_base::env::Env;
 use ottla_base::types::{Offset, ProducerId};
 
 use self::cleanable::CleanableRange;
@@ -80,12 +79,12 @@ impl From<std::io::Error> for CleanError {
 }
 
 /// The dirty segments of a log, for questions about their ages.
-pub struct DirtySegments<E: Env> {
-    view: LogView<E>,
+pub struct DirtySegments {
+    view: LogView,
     range: CleanableRange,
 }
 
-impl<E: Env> Log<E> {
+impl Log {
     /// The entry for `cleaner-offset-checkpoint`: everything below was cleaned. `None` if the log never had
     /// gaps.
     pub fn cleaned_end(&self) -> Option<Offset> {
@@ -146,7 +145,7 @@ impl<E: Env> Log<E> {
         self.recovery_point() < closed_end && closed_end <= self.durable_end()
     }
 
-    pub fn dirty_segments(&self, range: CleanableRange) -> DirtySegments<E> {
+    pub fn dirty_segments(&self, range: CleanableRange) -> DirtySegments {
         DirtySegments { view: self.segments.view(self.end(), [range.first_dirty; 2]), range }
     }
 
@@ -162,9 +161,9 @@ impl<E: Env> Log<E> {
         &self,
         range: CleanableRange,
         options: CleanerOptions,
-        throttle: Throttle<E>,
+        throttle: Throttle,
         now_ms: i64,
-    ) -> LogCleaning<E> {
+    ) -> LogCleaning {
         assert!(self.cleaned_end.is_some(), "the checkpoint speaks of gaps before there are any");
         assert!(range.end <= self.segments.active().base(), "only closed segments are cleaned");
 
@@ -194,23 +193,19 @@ impl<E: Env> Log<E> {
     }
 
     /// Whether the segments that `replacement` was made from still exist.
-    pub fn can_replace(
-        &self,
-        cleaning: &LogCleaning<E>,
-        replacement: &SegmentReplacement<E>,
-    ) -> bool {
+    pub fn can_replace(&self, cleaning: &LogCleaning, replacement: &SegmentReplacement) -> bool {
         cleaning.truncations() == self.offsets.truncations()
             && self.segments.has_closed(replacement.old())
     }
 
     /// The base of the segment after those that `replacement` replaces.
-    pub(crate) fn end_of_replaced(&self, replacement: &SegmentReplacement<E>) -> Offset {
+    pub(crate) fn end_of_replaced(&self, replacement: &SegmentReplacement) -> Offset {
         let last = replacement.old().last().expect("it replaces at least one segment");
         self.segment_of(*last).1
     }
 
     /// The files of `replacement` are in place.
-    pub fn on_replaced(&mut self, replacement: &SegmentReplacement<E>) {
+    pub fn on_replaced(&mut self, replacement: &SegmentReplacement) {
         let merged = &replacement.old()[1..];
         let checksums_before = self.segments.checksums(&self.epochs);
         self.segments.split_at(replacement.segment().base);
@@ -222,14 +217,14 @@ impl<E: Env> Log<E> {
     }
 
     /// To be called when all segments of a cleaning are in place.
-    pub fn on_cleaned(&mut self, cleaning: &LogCleaning<E>) {
+    pub fn on_cleaned(&mut self, cleaning: &LogCleaning) {
         if cleaning.truncations() == self.offsets.truncations() {
             self.cleaned_end = self.cleaned_end.max(Some(cleaning.cleaned_end()));
         }
     }
 }
 
-impl<E: Env> DirtySegments<E> {
+impl DirtySegments {
     /// Whether one of the segments begins with a batch older than `before_ms`. A batch without a
     /// timestamp, or with one after `now_ms`, may have any age.
     pub async fn has_older(&self, before_ms: i64, now_ms: i64) -> Result<bool, ReadError> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::disk::Disk;
+use ottla_base::env::erased::DynEnv;
 use ottla_base::limits::bound::Bound;
 use ottla_base::types::Offset;
 use tracing::warn;
@@ -20,7 +21,7 @@ use crate::log::write_error::WriteError;
 pub const DELETED_LOG_FILE: &str = "log-deleted";
 
 /// The pauses between the attempts of a removal. They never end: the files hold disk space.
-pub(crate) fn retry_pauses<E: Env>(env: &E) -> impl Iterator<Item = Duration> + use<E> {
+pub(crate) fn retry_pauses(env: &DynEnv) -> impl Iterator<Item = Duration> + use<> {
     let pause = env.duration(Bound::RemovalRetry);
     let retries = env.bound(Bound::RemovalRetries);
     std::iter::repeat_n(pause, retries).chain(std::iter::repeat(pause * retries as u32))
@@ -34,7 +35,7 @@ pub fn paths(dir: &Path, bases: &[Offset]) -> Vec<PathBuf> {
 
 /// Removes the files of a segment. The records are removed last, because the other files are useless
 /// without them.
-pub(super) fn remove_segment<E: Env>(env: &E, dir: &Path, base: Offset) -> io::Result<()> {
+pub(super) fn remove_segment(env: &DynEnv, dir: &Path, base: Offset) -> io::Result<()> {
     for kind in [FileKind::Index, FileKind::TimeIndex, FileKind::TxnIndex, FileKind::Log] {
         remove_if_exists(env, &segment_path(dir, base, kind))?;
     }
@@ -42,14 +43,14 @@ pub(super) fn remove_segment<E: Env>(env: &E, dir: &Path, base: Offset) -> io::R
 }
 
 /// Removes the index files of a segment. The next start rebuilds both if one is missing.
-pub(super) fn remove_index<E: Env>(env: &E, dir: &Path, base: Offset) -> io::Result<()> {
+pub(super) fn remove_index(env: &DynEnv, dir: &Path, base: Offset) -> io::Result<()> {
     for kind in [FileKind::Index, FileKind::TimeIndex] {
         remove_if_exists(env, &segment_path(dir, base, kind))?;
     }
     Ok(())
 }
 
-pub(super) fn remove_if_exists<E: Env>(env: &E, path: &Path) -> io::Result<()> {
+pub(super) fn remove_if_exists(env: &DynEnv, path: &Path) -> io::Result<()> {
     match env.disk().remove(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
@@ -57,7 +58,7 @@ pub(super) fn remove_if_exists<E: Env>(env: &E, path: &Path) -> io::Result<()> {
 }
 
 /// Removes the files. Those that fail are tried again in the background, because they hold disk space.
-pub async fn remove<E: Env>(env: &E, paths: Vec<PathBuf>) {
+pub async fn remove(env: &DynEnv, paths: Vec<PathBuf>) {
     let remaining = try_remove(env, paths).await;
     if !remaining.is_empty() {
         env.spawn("remove-segments", retry(env.clone(), remaining));
@@ -66,7 +67,7 @@ pub async fn remove<E: Env>(env: &E, paths: Vec<PathBuf>) {
 
 /// As `remove`, for a caller that others wait for. The removals of a log directory share one queue,
 /// which can be hours long.
-pub fn remove_in_background<E: Env>(env: &E, paths: Vec<PathBuf>) {
+pub fn remove_in_background(env: &DynEnv, paths: Vec<PathBuf>) {
     if paths.is_empty() {
         return;
     }
@@ -79,15 +80,15 @@ pub fn remove_in_background<E: Env>(env: &E, paths: Vec<PathBuf>) {
 ///
 /// The log is marked first. Otherwise, if the process ends and the partition comes back to this broker, the files
 /// that are left would pass for the whole log. A full disk has no room for a new file, so a small one is renamed.
-pub async fn empty_log<E: Env>(env: &E, dir: &Path) -> Result<(), WriteError> {
+pub async fn empty_log(env: &DynEnv, dir: &Path) -> Result<(), WriteError> {
     free_space_of_log(env, dir, u64::MAX).await.map(drop)
 }
 
 /// As `empty_log`, until `wanted_bytes` are free. Returns the bytes of the removed files.
 ///
 /// The files do not join the queue of large removals, because their caller waits for the space.
-pub(crate) async fn free_space_of_log<E: Env>(
-    env: &E,
+pub(crate) async fn free_space_of_log(
+    env: &DynEnv,
     dir: &Path,
     wanted_bytes: u64,
 ) -> Result<u64, WriteError> {
@@ -120,7 +121,7 @@ pub(crate) async fn free_space_of_log<E: Env>(
     Ok(freed_bytes)
 }
 
-async fn retry<E: Env>(env: E, mut remaining: Vec<PathBuf>) {
+async fn retry(env: DynEnv, mut remaining: Vec<PathBuf>) {
     for pause in retry_pauses(&env) {
         env.clock().sleep(pause).await;
         remaining = try_remove(&env, remaining).await;
@@ -131,7 +132,7 @@ async fn retry<E: Env>(env: E, mut remaining: Vec<PathBuf>) {
 }
 
 /// Returns the files that remain.
-async fn try_remove<E: Env>(env: &E, paths: Vec<PathBuf>) -> Vec<PathBuf> {
+async fn try_remove(env: &DynEnv, paths: Vec<PathBuf>) -> Vec<PathBuf> {
     let mut remaining = Vec::new();
     for path in paths {
         if let Err(error) = env.disk().remove_large(&path).await
@@ -165,7 +166,7 @@ mod tests {
             (path == stuck && failures.next().is_some()).then_some(io::ErrorKind::Other)
         });
         let remaining = || files.iter().filter(|path| env.disk().contents(path).is_some()).count();
-        remove(&env, files.clone()).await;
+        remove(&env.erased(), files.clone()).await;
         for expected in [1, 1, 0] {
             settle().await;
             assert_eq!(remaining(), expected);

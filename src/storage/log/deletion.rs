@@ -8,9 +8,11 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::disk::{Disk, File, Open};
-use ottla_base::env::{Env, FileOf};
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::erased::disk::DynFile;
 use ottla_base::types::Offset;
 
 use crate::log::Log;
@@ -25,8 +27,8 @@ use crate::log::segments::Segments;
 use crate::log::write_error::{WriteError, is_out_of_resources};
 
 /// Measures the size and age of closed segments that an earlier process wrote.
-pub struct SegmentMeasurement<E: Env> {
-    view: LogView<E>,
+pub struct SegmentMeasurement {
+    view: LogView,
     bases: Vec<Offset>,
     has_gaps: bool,
     check: TimeCheck,
@@ -46,21 +48,21 @@ pub(super) struct Measurement {
 
 /// Segments that are to be deleted.
 #[must_use = "the files are to be renamed now, and removed later"]
-pub struct SegmentDeletion<E: Env> {
-    env: E,
+pub struct SegmentDeletion {
+    env: DynEnv,
     dir: Arc<Path>,
     /// Oldest first.
     bases: Vec<Offset>,
     /// One for each of `bases`.
-    holds: Vec<Hold<FileOf<E>>>,
+    holds: Vec<Hold<DynFile>>,
     /// The base of the segment after them.
     next: Offset,
 }
 
 /// Syncs the producer snapshot at `base`, before the batches below it go. Then only it has their
 /// producers.
-pub(super) async fn sync_producers<E: Env>(
-    env: &E,
+pub(super) async fn sync_producers(
+    env: &DynEnv,
     dir: &Path,
     base: Offset,
 ) -> Result<(), WriteError> {
@@ -71,9 +73,9 @@ pub(super) async fn sync_producers<E: Env>(
     }
 }
 
-impl<E: Env> SegmentDeletion<E> {
+impl SegmentDeletion {
     /// Begins the deletion of the first `count` segments.
-    pub(super) fn new(segments: &Segments<E>, count: usize) -> SegmentDeletion<E> {
+    pub(super) fn new(segments: &Segments, count: usize) -> SegmentDeletion {
         assert!(count <= segments.closed_count(), "the active segment is never deleted");
         let mut all = segments.bases();
         let bases = Vec::from_iter(all.by_ref().take(count));
@@ -89,13 +91,13 @@ impl<E: Env> SegmentDeletion<E> {
     }
 }
 
-impl<E: Env> SegmentMeasurement<E> {
+impl SegmentMeasurement {
     /// `None` without `bases`.
     pub(super) fn new(
-        log: &Log<E>,
+        log: &Log,
         bases: Vec<Offset>,
         check: TimeCheck,
-    ) -> Option<SegmentMeasurement<E>> {
+    ) -> Option<SegmentMeasurement> {
         let view = || log.segments.view(log.end(), [log.end(); 2]);
         let has_gaps = log.has_gaps();
         (!bases.is_empty()).then(|| SegmentMeasurement { view: view(), bases, has_gaps, check })
@@ -167,7 +169,7 @@ impl<E: Env> SegmentMeasurement<E> {
     }
 }
 
-impl<E: Env> SegmentDeletion<E> {
+impl SegmentDeletion {
     /// Oldest first.
     pub fn bases(&self) -> &[Offset] {
         &self.bases

@@ -2,7 +2,6 @@
 //!
 //! A segment may be read in several steps, so that the caller can pause between them.
 
-use ottla_base::env::Env;
 use ottla_base::env::disk::File;
 use ottla_base::types::Offset;
 use ottla_protocol::records::batch::BatchHeader;
@@ -95,9 +94,9 @@ impl SegmentDeriver {
     }
 
     /// As `read`, for a segment of a log. It also fails if that has lost its last records.
-    pub(super) async fn read_segment<E: Env>(
+    pub(super) async fn read_segment(
         &mut self,
-        view: &LogView<E>,
+        view: &LogView,
         segment: &SegmentView,
         until: Offset,
         has_gaps: bool,

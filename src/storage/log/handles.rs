@@ -23,7 +23,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use ottla_base::env::disk::{Disk, Open};
-use ottla_base::env::{Branches, Env, FileOf};
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::erased::disk::DynFile;
+use ottla_base::env::{Branches, Env};
 use ottla_base::limits::bound::Work;
 use ottla_base::types::Offset;
 
@@ -104,9 +106,9 @@ impl<F> HandleTable<F> {
 }
 
 impl<F: Clone> HandleTable<F> {
-    pub fn open<E: Env<Disk: Disk<File = F>>>(
+    pub fn open<DynEnv: Env<Disk: Disk<File = F>>>(
         &self,
-        env: &E,
+        env: &DynEnv,
         dir: &Path,
         base: Offset,
         kind: FileKind,
@@ -138,7 +140,7 @@ impl<F> Clone for HandleTable<F> {
 
 /// Opens the files of the segment at `base` for its views. To be called before the first of them is
 /// renamed. It cannot fail, because a full disk must not keep a deletion from freeing space.
-pub fn retire<E: Env>(env: &E, dir: &Path, base: Offset, hold: &Hold<FileOf<E>>) {
+pub fn retire(env: &DynEnv, dir: &Path, base: Offset, hold: &Hold<DynFile>) {
     let Some(handles) = hold.0.upgrade() else { return };
     if !matches!(*handles.state(), State::Named) {
         return;

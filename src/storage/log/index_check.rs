@@ -32,8 +32,8 @@ pub(crate) enum IndexFault {
 }
 
 /// A segment at one moment, to be read outside the lock.
-pub struct SegmentToCheck<E: Env> {
-    view: LogView<E>,
+pub struct SegmentToCheck {
+    view: LogView,
     segment: SegmentView,
     snapshots: Vec<Offset>,
     index_interval_bytes: u32,
@@ -69,7 +69,7 @@ struct OffsetEntries {
     is_coarse: bool,
 }
 
-impl<E: Env> Log<E> {
+impl Log {
     /// Returns the base of the segment, if its indexes are to be rebuilt. That is asked once for
     /// each segment, because a rebuild reads all of it and may fail.
     pub(crate) fn on_index_fault(&mut self, fault: IndexFault) -> Option<Offset> {
@@ -87,7 +87,7 @@ impl<E: Env> Log<E> {
     }
 
     /// `None` if no segment begins at `base`.
-    pub fn segment_to_check(&self, base: Offset) -> Option<SegmentToCheck<E>> {
+    pub fn segment_to_check(&self, base: Offset) -> Option<SegmentToCheck> {
         let view = self.segments.view(self.end(), [base; 2]);
         self.segments.is_base(base).then(|| SegmentToCheck {
             segment: view.segment_for(base),
@@ -99,7 +99,7 @@ impl<E: Env> Log<E> {
     }
 
     /// Whether a transaction was aborted in the segment since `segment_to_check`.
-    pub fn has_aborted_since(&self, checked: &SegmentToCheck<E>) -> bool {
+    pub fn has_aborted_since(&self, checked: &SegmentToCheck) -> bool {
         let SegmentView { base, txn_index, .. } = checked.segment;
         self.segments.view(self.end(), [base; 2]).segment_for(base).txn_index != txn_index
     }
@@ -127,7 +127,7 @@ impl<E: Env> Log<E> {
     }
 }
 
-impl<E: Env> SegmentToCheck<E> {
+impl SegmentToCheck {
     pub fn base(&self) -> Offset {
         self.segment.base
     }

@@ -5,7 +5,7 @@
 //! There are hardly any of those if timestamps grow. If there are many, only the last ones are read,
 //! and the others wait until the age of the segment is about to cost records.
 
-use ottla_base::env::{Env, FileOf};
+use ottla_base::env::erased::disk::DynFile;
 use ottla_base::types::Offset;
 
 use crate::log::index::{self, TimeEntry};
@@ -27,7 +27,7 @@ pub(super) enum TimeCheck {
     Full,
 }
 
-impl<E: Env> LogView<E> {
+impl LogView {
     pub(super) async fn largest_timestamp(
         &self,
         segment: &SegmentView,
@@ -83,7 +83,7 @@ impl<E: Env> LogView<E> {
     async fn last_indexed_position(
         &self,
         segment: &SegmentView,
-        log: &FileOf<E>,
+        log: &DynFile,
         size: u64,
     ) -> Result<Option<u64>, ReadError> {
         let Some(entry) = self.floor(segment, u32::MAX).await? else { return Ok(None) };
@@ -95,7 +95,7 @@ impl<E: Env> LogView<E> {
 
     /// The largest of `indexed_ms` and the timestamps from the scanner's position on.
     async fn largest_in(
-        mut scanner: BatchScanner<FileOf<E>>,
+        mut scanner: BatchScanner<DynFile>,
         base: Offset,
         indexed_ms: Option<i64>,
     ) -> Result<i64, ReadError> {
@@ -119,7 +119,7 @@ impl<E: Env> LogView<E> {
     pub(super) async fn confirm_time(
         &self,
         segment: &SegmentView,
-        log: &FileOf<E>,
+        log: &DynFile,
         size: u64,
         entry: TimeEntry,
     ) -> Result<Option<u64>, ReadError> {

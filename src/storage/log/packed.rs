@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use ottla_base::env::Env;
+use ottla_base::env::erased::DynEnv;
 use serde::ser::Error as _;
 use serde::{Deserialize, Serialize, Serializer};
 
@@ -55,7 +55,7 @@ where
     }
 }
 
-impl<E: Env> Log<E> {
+impl Log {
     /// Writes the whole state. `None` if a file is open, or if the log is not in the directory `parent`.
     #[must_use]
     pub fn pack(&self, parent: &Path, to: &mut Packer<'_>) -> Option<()> {
@@ -76,7 +76,7 @@ impl<E: Env> Log<E> {
         to.put(&(pending_flush, pending_checkpoint, cleaned_end, failed, appends_fail_since))
     }
 
-    pub fn unpack(env: &E, parent: &Path, from: &mut Unpacker<'_>) -> Log<E> {
+    pub fn unpack(env: &DynEnv, parent: &Path, from: &mut Unpacker<'_>) -> Log {
         Log {
             segments: Segments::unpack(env, parent, from),
             config: Arc::new(from.take()),

@@ -1,13 +1,13 @@
 //! The events that a log reports to the simulator.
 
-use ottla_base::env::{Env, probe};
+use ottla_base::env::probe;
 use ottla_base::types::{LeaderEpoch, Offset};
 use ottla_protocol::records::batch::BatchHeader;
 
 use crate::log::Log;
 use crate::log::producer_state::BatchMetadata;
 
-impl<E: Env> Log<E> {
+impl Log {
     pub fn probe_epochs(&self) -> Vec<(LeaderEpoch, Offset)> {
         self.epochs.entries().iter().map(|entry| (entry.epoch, entry.start)).collect()
     }

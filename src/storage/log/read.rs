@@ -14,7 +14,8 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use ottla_base::env::disk::File;
-use ottla_base::env::{Env, FileOf};
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::erased::disk::DynFile;
 use ottla_base::types::Offset;
 use ottla_protocol::mirror::is_filler;
 use ottla_protocol::records::batch::{Batch, BatchHeader, HEADER_BYTES};
@@ -45,9 +46,9 @@ pub struct ReadRequest {
 }
 
 /// Records in a file.
-pub struct FileSlice<E: Env> {
+pub struct FileSlice {
     /// `None` if there are no records.
-    pub file: Option<FileOf<E>>,
+    pub file: Option<DynFile>,
     pub at: u64,
     pub len: u32,
     /// Bytes from `at` that could be read without a size limit, up to the end of the segment.
@@ -60,8 +61,8 @@ pub struct FileSlice<E: Env> {
 }
 
 /// What a lookup has found. Users may build a `FileSlice`, so that struct cannot get further fields.
-pub(crate) struct FoundSlice<E: Env> {
-    pub slice: FileSlice<E>,
+pub(crate) struct FoundSlice {
+    pub slice: FileSlice,
     /// The offset behind the first batch, if that is a filler of a mirror, and the reader may go on there.
     pub after_filler: Option<Offset>,
     /// The offsets of the segment that has the slice. `None` if no batch was found.
@@ -108,14 +109,14 @@ impl From<io::Error> for ReadError {
 }
 
 /// A read that has begun. `resolve` finishes it outside the lock.
-pub enum ReadPlan<E: Env> {
-    Ready(FileSlice<E>),
-    Lookup(Box<IndexLookup<E>>),
+pub enum ReadPlan {
+    Ready(FileSlice),
+    Lookup(Box<IndexLookup>),
 }
 
 /// A read that needs the index of a segment.
-pub struct IndexLookup<E: Env> {
-    pub(super) view: LogView<E>,
+pub struct IndexLookup {
+    pub(super) view: LogView,
     request: ReadRequest,
     /// Offsets may be missing between batches.
     has_gaps: bool,
@@ -126,14 +127,14 @@ pub struct IndexLookup<E: Env> {
 
 /// The segments of a log at one moment. Reads use this view without the lock, while new records are
 /// appended, and while segments are deleted or replaced; see `handles`.
-pub(super) struct LogView<E: Env> {
-    pub env: E,
+pub(super) struct LogView {
+    pub env: DynEnv,
     pub dir: Arc<Path>,
     pub closed: Arc<Vec<ClosedSegment>>,
-    pub active: ActiveSegmentView<FileOf<E>>,
-    pub handles: HandleTable<FileOf<E>>,
+    pub active: ActiveSegmentView<DynFile>,
+    pub handles: HandleTable<DynFile>,
     /// The segment in which the reader begins.
-    pub _first: Option<Hold<FileOf<E>>>,
+    pub _first: Option<Hold<DynFile>>,
     pub unwritten: Arc<UnwrittenIndexes>,
     pub txn_blocks: Arc<TxnBlocks>,
     pub end: Offset,
@@ -186,8 +187,8 @@ impl<F: Clone> ActiveSegmentView<F> {
     }
 }
 
-impl<E: Env> FileSlice<E> {
-    pub fn empty() -> FileSlice<E> {
+impl FileSlice {
+    pub fn empty() -> FileSlice {
         let (at, len, available) = (0, 0, 0);
         FileSlice { file: None, at, len, available, aborted_txns: Vec::new(), has_more: false }
     }
@@ -213,14 +214,14 @@ impl ReadRequest {
     }
 }
 
-impl<E: Env> ReadPlan<E> {
+impl ReadPlan {
     /// Plans a read. This uses only memory.
     pub(super) fn new(
-        segments: &Segments<E>,
+        segments: &Segments,
         request: &ReadRequest,
         log_end: Offset,
         has_gaps: bool,
-    ) -> ReadPlan<E> {
+    ) -> ReadPlan {
         let (from, limit) = (request.from, request.limit.min(log_end));
         if from >= limit {
             return ReadPlan::Ready(FileSlice::empty());
@@ -265,14 +266,14 @@ impl<E: Env> ReadPlan<E> {
     }
 
     /// Returns the slice if it was found in memory.
-    pub fn ready(self) -> Result<FileSlice<E>, Box<IndexLookup<E>>> {
+    pub fn ready(self) -> Result<FileSlice, Box<IndexLookup>> {
         match self {
             ReadPlan::Ready(slice) => Ok(slice),
             ReadPlan::Lookup(lookup) => Err(lookup),
         }
     }
 
-    pub async fn resolve(self) -> Result<FileSlice<E>, ReadError> {
+    pub async fn resolve(self) -> Result<FileSlice, ReadError> {
         match self {
             ReadPlan::Ready(slice) => Ok(slice),
             ReadPlan::Lookup(lookup) => lookup.resolve().await,
@@ -280,14 +281,14 @@ impl<E: Env> ReadPlan<E> {
     }
 }
 
-impl<E: Env> IndexLookup<E> {
+impl IndexLookup {
     /// Finds the slice with the index.
-    pub async fn resolve(&self) -> Result<FileSlice<E>, ReadError> {
+    pub async fn resolve(&self) -> Result<FileSlice, ReadError> {
         Ok(self.search().await?.slice)
     }
 
     /// As `resolve`, and also says whether the slice begins with a filler.
-    pub(crate) async fn search(&self) -> Result<FoundSlice<E>, ReadError> {
+    pub(crate) async fn search(&self) -> Result<FoundSlice, ReadError> {
         let mut from = self.request.from;
         while from < self.request.limit {
             let part = self.view.segment_for(from);
@@ -314,7 +315,7 @@ impl<E: Env> IndexLookup<E> {
         part: &SegmentView,
         from: Offset,
         known: Option<u32>,
-    ) -> Result<Option<FoundSlice<E>>, ReadError> {
+    ) -> Result<Option<FoundSlice>, ReadError> {
         let view = &self.view;
         let (log, size) = view.open_log(part)?;
         let (at, first) = match known {
@@ -361,7 +362,7 @@ impl<E: Env> IndexLookup<E> {
     async fn aborted(
         &self,
         part: &SegmentView,
-        slice: &FileSlice<E>,
+        slice: &FileSlice,
     ) -> Result<Vec<AbortedTxn>, ReadError> {
         let mut upper = self.request.limit.min(part.end);
         if slice.len < slice.available && self.view.has_txn_index_from(part) {
@@ -397,7 +398,7 @@ async fn first_header<F: File>(
     }
 }
 
-impl<E: Env> LogView<E> {
+impl LogView {
     /// The segment whose range contains `offset`.
     pub fn segment_for(&self, offset: Offset) -> SegmentView {
         if offset >= self.active.base || self.closed.is_empty() {
@@ -434,12 +435,12 @@ impl<E: Env> LogView<E> {
     }
 
     /// Opens a file that the segment had when the view was taken.
-    fn open(&self, base: Offset, kind: FileKind) -> io::Result<FileOf<E>> {
+    fn open(&self, base: Offset, kind: FileKind) -> io::Result<DynFile> {
         self.handles.open(&self.env, &self.dir, base, kind)
     }
 
     /// The file of records, and how many of its bytes are valid.
-    pub fn open_log(&self, part: &SegmentView) -> io::Result<(FileOf<E>, u64)> {
+    pub fn open_log(&self, part: &SegmentView) -> io::Result<(DynFile, u64)> {
         if part.is_active {
             let log = match &self.active.log {
                 Some(log) => log.clone(),
@@ -457,7 +458,7 @@ impl<E: Env> LogView<E> {
     pub async fn position(
         &self,
         part: &SegmentView,
-        log: &FileOf<E>,
+        log: &DynFile,
         size: u64,
         offset: Offset,
     ) -> Result<Option<(u64, BatchHeader)>, ReadError> {
@@ -494,7 +495,7 @@ impl<E: Env> LogView<E> {
     pub(super) async fn confirm_entry(
         &self,
         part: &SegmentView,
-        scanner: &mut BatchScanner<FileOf<E>>,
+        scanner: &mut BatchScanner<DynFile>,
         entry: OffsetEntry,
     ) -> io::Result<Option<BatchHeader>> {
         scanner.seek(entry.position.into());
@@ -514,7 +515,7 @@ impl<E: Env> LogView<E> {
     async fn offset_after(
         &self,
         part: &SegmentView,
-        log: &FileOf<E>,
+        log: &DynFile,
         position: u64,
     ) -> Result<Option<Offset>, ReadError> {
         if self.unwritten.contains_key(&part.base) {
@@ -544,7 +545,7 @@ impl<E: Env> LogView<E> {
     pub(super) async fn check_end(
         &self,
         base: Offset,
-        file: &FileOf<E>,
+        file: &DynFile,
         has_gaps: bool,
     ) -> Result<(), ReadError> {
         let (part, size) = (self.segment_for(base), file.len()?);
@@ -561,7 +562,7 @@ impl<E: Env> LogView<E> {
     async fn is_shortened(
         &self,
         part: &SegmentView,
-        log: &FileOf<E>,
+        log: &DynFile,
         size: u64,
     ) -> Result<bool, ReadError> {
         if part.is_active {
@@ -578,7 +579,7 @@ impl<E: Env> LogView<E> {
     }
 
     /// `None` if the file is missing or unreadable.
-    pub(super) fn open_index(&self, base: Offset, kind: FileKind) -> io::Result<Option<FileOf<E>>> {
+    pub(super) fn open_index(&self, base: Offset, kind: FileKind) -> io::Result<Option<DynFile>> {
         ignore_unreadable(self.open(base, kind).map(Some))
     }
 

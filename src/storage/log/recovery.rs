@@ -17,8 +17,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ottla_base::env::Env;
 use ottla_base::env::disk::{Disk, Open};
-use ottla_base::env::{Env, FileOf};
+use ottla_base::env::erased::disk::DynFile;
+use ottla_base::env::erased::{Boxed, DynEnv};
 use ottla_base::types::{LeaderEpoch, Offset, TopicId};
 
 use self::facts::{Damage, Known};
@@ -47,7 +49,7 @@ mod step;
 mod tests;
 mod txn_indexes;
 
-/// The checkpoint entries of a log.
+/// What the checkpoints and the marks of its directory say of a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CheckpointState {
     /// The last process shut down cleanly: nothing needs to be scanned.
@@ -68,31 +70,22 @@ pub struct CheckpointState {
     /// The caller opens many logs at once. It syncs the whole directory before and after that, so that no
     /// log has to sync its own files.
     pub synced_by_owner: bool,
-}
-
-/// All that a start knows of a replica's log. New fields go here, because programs build a
-/// `CheckpointState` field by field.
-#[derive(Clone, Copy, Default)]
-pub struct KnownState {
-    pub checkpoints: CheckpointState,
     /// The batches below this offset were synced, if not their indexes. Damage there is no torn
     /// write, so it must not cost the intact batches behind it.
     pub synced_end: Offset,
-    /// No gap is taken for a flipped bit in a base offset.
-    pub trusts_base_offsets: bool,
     /// Kafka has written the files last, so they may have whatever a killed Kafka leaves.
     pub is_from_kafka: bool,
 }
 
-impl KnownState {
+impl CheckpointState {
     /// Whether the checkpoints name synced records behind `end`.
     pub(crate) fn has_synced_beyond(&self, end: Offset) -> bool {
         end < self.synced_end && self.synced_end != UNKNOWN_END
     }
 }
 
-pub struct RecoveredLog<E: Env> {
-    pub log: Log<E>,
+pub struct RecoveredLog {
+    pub log: Log,
     pub report: RecoveryReport,
     /// The segments that are missing, or in which recovery has kept a batch with a wrong checksum.
     pub corrupt_segments: Vec<Offset>,
@@ -156,58 +149,48 @@ impl OpenError {
     }
 }
 
-impl<E: Env> Log<E> {
+impl Log {
     /// Opens the log at `dir`, or creates it. After a crash all remaining records are synced on return,
     /// unless the owner does that (`synced_by_owner`). Opening the log again gives the same result, also
     /// after an interruption.
     ///
-    /// `known` must belong to this log, and not to an earlier one of the same name.
-    pub async fn open(
-        env: E,
+    /// `state` must belong to this log, and not to an earlier one of the same name.
+    ///
+    /// The future is boxed because an `async` function is generated again wherever it is awaited,
+    /// and recovery is the largest one.
+    #[inline(never)]
+    pub fn open(
+        env: DynEnv,
         dir: &Path,
         topic_id: TopicId,
         config: Arc<LogConfig>,
-        known: CheckpointState,
+        state: CheckpointState,
         now_ms: i64,
-    ) -> Result<(Log<E>, RecoveryReport), OpenError> {
-        // The caller may have appended behind a gap, and keeps no checkpoint that says so.
-        let known =
-            KnownState { checkpoints: known, trusts_base_offsets: true, ..KnownState::default() };
-        let recovered = Log::recover(env, dir, topic_id, config, known, now_ms).await?;
-        Ok((recovered.log, recovered.report))
+    ) -> Boxed<'_, Result<RecoveredLog, OpenError>> {
+        Box::pin(async move {
+            let known = Known::new(topic_id, &config, state);
+            let place = Place { env, dir, config: &config };
+            let mut opening = Opening::new(place, known, now_ms, Mode::Execute);
+
+            let mut log = opening.open().await.map_err(|failure| explain(dir, &known, failure))?;
+            log.assert_nothing_past_end();
+
+            // The next checkpoint vouches for its start, and nothing else would flush it before.
+            let Opening { report, corrupt_segments, .. } = opening;
+            if report.created && known.log_start > Offset(0) && !state.synced_by_owner {
+                log.flush().await.map_err(|error| explain(dir, &known, error.into()))?;
+            }
+            Ok(RecoveredLog { log, report, corrupt_segments })
+        })
     }
 
-    /// As `open`, for a replica, whose corrupt batches can be repaired.
-    pub(super) async fn recover(
-        env: E,
-        dir: &Path,
-        topic_id: TopicId,
-        config: Arc<LogConfig>,
-        state: KnownState,
-        now_ms: i64,
-    ) -> Result<RecoveredLog<E>, OpenError> {
-        let known = Known::new(topic_id, &config, state);
-        let place = Place { env, dir, config: &config };
-        let mut opening = Opening::new(place, known, now_ms, Mode::Execute);
-
-        let mut log = opening.open().await.map_err(|failure| explain(dir, &known, failure))?;
-        log.assert_nothing_past_end();
-
-        // The next checkpoint vouches for its start, and nothing else would flush it before.
-        let Opening { report, corrupt_segments, .. } = opening;
-        if report.created && known.log_start > Offset(0) && !state.checkpoints.synced_by_owner {
-            log.flush().await.map_err(|error| explain(dir, &known, error.into()))?;
-        }
-        Ok(RecoveredLog { log, report, corrupt_segments })
-    }
-
-    /// What `recover` would do with the log at `dir`. This changes nothing.
+    /// What `open` would do with the log at `dir`. This changes nothing.
     pub(crate) async fn preview(
-        env: E,
+        env: DynEnv,
         dir: &Path,
         topic_id: TopicId,
         config: Arc<LogConfig>,
-        state: KnownState,
+        state: CheckpointState,
     ) -> Preview {
         let known = Known::new(topic_id, &config, state);
         let place = Place { env, dir, config: &config };
@@ -238,21 +221,23 @@ impl<E: Env> Log<E> {
 
     /// Creates an empty log at `start`, in place of what `dir` may have of an earlier one. An interrupted call
     /// may be repeated.
-    pub async fn create_anew(
-        env: E,
+    #[inline(never)]
+    pub fn create_anew(
+        env: DynEnv,
         dir: &Path,
         topic_id: TopicId,
         config: Arc<LogConfig>,
         start: Offset,
         now_ms: i64,
-    ) -> Result<Log<E>, OpenError> {
-        let checkpoints = CheckpointState { log_start: start, ..CheckpointState::default() };
-        let state = KnownState { checkpoints, ..KnownState::default() };
-        let known = Known::new(topic_id, &config, state);
+    ) -> Boxed<'_, Result<Log, OpenError>> {
+        Box::pin(async move {
+            let state = CheckpointState { log_start: start, ..CheckpointState::default() };
+            let known = Known::new(topic_id, &config, state);
 
-        let place = Place { env, dir, config: &config };
-        let mut opening = Opening::new(place, known, now_ms, Mode::Execute);
-        opening.replace().await.map_err(|failure| explain(dir, &known, failure))
+            let place = Place { env, dir, config: &config };
+            let mut opening = Opening::new(place, known, now_ms, Mode::Execute);
+            opening.replace().await.map_err(|failure| explain(dir, &known, failure))
+        })
     }
 }
 
@@ -273,13 +258,13 @@ pub(crate) enum PreviewEnding {
 }
 
 /// The directory of the log that is opened.
-struct Place<'a, E: Env> {
-    env: E,
+struct Place<'a> {
+    env: DynEnv,
     dir: &'a Path,
     config: &'a Arc<LogConfig>,
 }
 
-impl<E: Env> Place<'_, E> {
+impl Place<'_> {
     fn path(&self, file: &FileName) -> PathBuf {
         match file {
             &FileName::OfSegment { stage: step::Stage::Live, base, kind } => {
@@ -290,7 +275,7 @@ impl<E: Env> Place<'_, E> {
         }
     }
 
-    fn open(&self, file: &FileName) -> io::Result<FileOf<E>> {
+    fn open(&self, file: &FileName) -> io::Result<DynFile> {
         self.env.disk().open(&self.path(file), Open::Existing)
     }
 }

@@ -7,7 +7,9 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use ottla_base::env::disk::{Disk, File, Open};
-use ottla_base::env::{Branches, Env, FileOf};
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::erased::disk::DynFile;
+use ottla_base::env::{Branches, Env};
 use ottla_base::limits::bound::Bound;
 use ottla_base::types::Offset;
 use ottla_protocol::records::batch::BatchHeader;
@@ -32,30 +34,30 @@ use crate::log::write_error::is_out_of_resources;
 use crate::log::{LogConfig, deleted_files};
 
 /// A segment whose files are open, so that truncating them needs no more file descriptors.
-pub struct ReopenedSegment<E: Env> {
-    active: ActiveSegment<FileOf<E>>,
-    longer_indexes: Vec<LongerIndex<FileOf<E>>>,
+pub struct ReopenedSegment {
+    active: ActiveSegment<DynFile>,
+    longer_indexes: Vec<LongerIndex<DynFile>>,
 }
 
-pub struct Segments<E: Env> {
-    env: E,
+pub struct Segments {
+    env: DynEnv,
     dir: Arc<Path>,
     /// Oldest first; shared with the views.
     closed: Arc<Vec<ClosedSegment>>,
-    active: ActiveSegment<FileOf<E>>,
-    handles: HandleTable<FileOf<E>>,
+    active: ActiveSegment<DynFile>,
+    handles: HandleTable<DynFile>,
     unwritten_indexes: Arc<UnwrittenIndexes>,
     txn_blocks: Arc<TxnBlocks>,
 }
 
-impl<E: Env> Segments<E> {
+impl Segments {
     pub fn new(
-        env: &E,
+        env: &DynEnv,
         dir: &Path,
         closed: Vec<ClosedSegment>,
-        active: ActiveSegment<FileOf<E>>,
+        active: ActiveSegment<DynFile>,
         unwritten_indexes: Arc<UnwrittenIndexes>,
-    ) -> Segments<E> {
+    ) -> Segments {
         let (env, dir, closed) = (env.clone(), dir.into(), Arc::new(closed));
         let txn_blocks = Arc::default();
         let handles = HandleTable::new(closed.iter().map(|each| each.base).chain([active.base()]));
@@ -79,13 +81,13 @@ impl<E: Env> Segments<E> {
         to.put(&(name, active, &**closed, &**txn_blocks))
     }
 
-    pub fn unpack(env: &E, parent: &Path, from: &mut Unpacker<'_>) -> Segments<E> {
+    pub fn unpack(env: &DynEnv, parent: &Path, from: &mut Unpacker<'_>) -> Segments {
         let (name, active, closed, txn_blocks): (&Path, _, _, _) = from.take();
         let segments = Segments::new(env, &parent.join(name), closed, active, Arc::default());
         Segments { txn_blocks: Arc::new(txn_blocks), ..segments }
     }
 
-    pub fn env(&self) -> &E {
+    pub fn env(&self) -> &DynEnv {
         &self.env
     }
 
@@ -110,11 +112,11 @@ impl<E: Env> Segments<E> {
     }
 
     /// See `handles::retire`.
-    pub fn hold(&self, base: Offset) -> Option<Hold<FileOf<E>>> {
+    pub fn hold(&self, base: Offset) -> Option<Hold<DynFile>> {
         self.handles.hold(base)
     }
 
-    pub fn active(&self) -> &ActiveSegment<FileOf<E>> {
+    pub fn active(&self) -> &ActiveSegment<DynFile> {
         &self.active
     }
 
@@ -169,7 +171,7 @@ impl<E: Env> Segments<E> {
 
     /// A view of the current segments, which can be read without the log. `requested` are the offsets that
     /// will be searched. The segment of the first one stays readable for as long as the view lives.
-    pub fn view(&self, log_end: Offset, requested: [Offset; 2]) -> LogView<E> {
+    pub fn view(&self, log_end: Offset, requested: [Offset; 2]) -> LogView {
         LogView {
             env: self.env.clone(),
             dir: self.dir.clone(),
@@ -282,7 +284,7 @@ impl<E: Env> Segments<E> {
 }
 
 /// Writing.
-impl<E: Env> Segments<E> {
+impl Segments {
     /// Whether `batch` belongs to a new segment; see [`ActiveSegment::should_roll`].
     pub fn should_roll(
         &self,
@@ -321,7 +323,7 @@ impl<E: Env> Segments<E> {
     }
 
     /// Opens the transaction index of the active segment. Returns its file, and whether the file is new.
-    pub fn open_txn_index(&mut self) -> io::Result<(FileOf<E>, bool)> {
+    pub fn open_txn_index(&mut self) -> io::Result<(DynFile, bool)> {
         let path = segment_path(&self.dir, self.active.base(), FileKind::TxnIndex);
         let file = self.env.disk().open(&path, Open::OrCreate)?;
         let before = self.active.txn_index();
@@ -378,7 +380,7 @@ impl<E: Env> Segments<E> {
     }
 
     /// Writes a producer snapshot at `offset`, not yet durable.
-    pub fn write_snapshot(&self, offset: Offset, snapshot: &[u8]) -> io::Result<FileOf<E>> {
+    pub fn write_snapshot(&self, offset: Offset, snapshot: &[u8]) -> io::Result<DynFile> {
         let path = segment_path(&self.dir, offset, FileKind::Snapshot);
         write_unsynced(self.env.disk(), &path, snapshot)
     }
@@ -400,7 +402,7 @@ impl<E: Env> Segments<E> {
 
     /// Closes the active segment and begins one at `base`. Returns the closed one, whose files are still
     /// open. After an error the old segment is still active.
-    pub fn roll(&mut self, base: Offset, now_ms: i64) -> io::Result<ActiveSegment<FileOf<E>>> {
+    pub fn roll(&mut self, base: Offset, now_ms: i64) -> io::Result<ActiveSegment<DynFile>> {
         assert!(base > self.active.base(), "segments do not overlap");
         let mut next = ActiveSegment::new(base, now_ms);
         next.create_next(self.env.disk(), &self.dir)?;
@@ -455,7 +457,7 @@ impl<E: Env> Segments<E> {
 }
 
 /// The last round of recovery.
-impl<E: Env> Segments<E> {
+impl Segments {
     pub(super) fn set_found_bytes(&mut self, base: Offset, bytes: u64) {
         self.closed_mut(base).expect("recovery has listed the segment").found_bytes = Some(bytes);
     }
@@ -470,7 +472,7 @@ impl<E: Env> Segments<E> {
 }
 
 /// Deletions, replacements and truncations.
-impl<E: Env> Segments<E> {
+impl Segments {
     /// To be called when the segments before `base` were deleted.
     pub fn delete_before(&mut self, base: Offset) {
         Arc::make_mut(&mut self.closed).retain(|closed| closed.base >= base);
@@ -522,7 +524,7 @@ impl<E: Env> Segments<E> {
         loaded: LoadedSegment,
         txn_index: Option<TxnChecksum>,
         now_ms: i64,
-    ) -> io::Result<ReopenedSegment<E>> {
+    ) -> io::Result<ReopenedSegment> {
         let disk = self.env.disk();
         let mut active = ActiveSegment::reopened(loaded, txn_index, now_ms);
         active.open(disk, &self.dir)?;
@@ -538,7 +540,7 @@ impl<E: Env> Segments<E> {
 
     /// Removes the segments after `reopened`, and truncates its files. Returns the index files that the next
     /// checkpoint must sync.
-    pub fn truncate(&mut self, reopened: ReopenedSegment<E>) -> io::Result<Vec<FileOf<E>>> {
+    pub fn truncate(&mut self, reopened: ReopenedSegment) -> io::Result<Vec<DynFile>> {
         let ReopenedSegment { mut active, longer_indexes } = reopened;
         self.remove_while(|base| base > active.base())?;
         active.cut_file(self.env.disk(), &self.dir)?;
@@ -563,13 +565,13 @@ impl<E: Env> Segments<E> {
     }
 
     /// Takes a file descriptor for `restart`. That of the active segment may be shared with a read or a flush.
-    pub fn reserve_descriptor(&self) -> io::Result<FileOf<E>> {
+    pub fn reserve_descriptor(&self) -> io::Result<DynFile> {
         let path = segment_path(&self.dir, self.active.base(), FileKind::Log);
         self.env.disk().open(&path, Open::OrCreate)
     }
 
     /// Removes all segments, and begins one at `base`.
-    pub fn restart(&mut self, base: Offset, reserved: FileOf<E>, now_ms: i64) -> io::Result<()> {
+    pub fn restart(&mut self, base: Offset, reserved: DynFile, now_ms: i64) -> io::Result<()> {
         self.remove_while(|_| true)?;
         drop(reserved);
         self.active = ActiveSegment::new(base, now_ms);

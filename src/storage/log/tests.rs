@@ -59,8 +59,10 @@ async fn open(
     env: &MemoryEnv,
     config: &LogConfig,
     known: CheckpointState,
-) -> Result<(Log<MemoryEnv>, RecoveryReport), OpenError> {
-    Log::open(env.clone(), Path::new(DIR), ID, Arc::new(config.clone()), known, 0).await
+) -> Result<(Log, RecoveryReport), OpenError> {
+    let config = Arc::new(config.clone());
+    let opened = Log::open(env.erased(), Path::new(DIR), ID, config, known, 0).await?;
+    Ok((opened.log, opened.report))
 }
 
 fn unclean(recovery_point: Offset) -> CheckpointState {
@@ -87,24 +89,24 @@ fn numbered(producer: Option<(i64, i32)>, count: usize, bytes: usize, timestamp_
     builder.build_batch()
 }
 
-fn append(log: &mut Log<MemoryEnv>, batch: &Batch) -> AppendInfo {
+fn append(log: &mut Log, batch: &Batch) -> AppendInfo {
     append_at(log, batch, 0)
 }
 
-fn append_at(log: &mut Log<MemoryEnv>, batch: &Batch, epoch: i32) -> AppendInfo {
+fn append_at(log: &mut Log, batch: &Batch, epoch: i32) -> AppendInfo {
     log.append_as_leader(batch, LeaderEpoch(epoch), AppendOrigin::Client, 0).unwrap()
 }
 
-async fn sync(log: &mut Log<MemoryEnv>) {
+async fn sync(log: &mut Log) {
     log.flush().await.unwrap();
 }
 
-async fn checkpoint(log: &mut Log<MemoryEnv>) {
+async fn checkpoint(log: &mut Log) {
     let Some(checkpoint) = log.begin_checkpoint().unwrap() else { return };
     finish(log, checkpoint).await;
 }
 
-async fn close(mut log: Log<MemoryEnv>) -> CheckpointState {
+async fn close(mut log: Log) -> CheckpointState {
     sync(&mut log).await;
     if let Some(checkpoint) = log.begin_close(false).unwrap() {
         finish(&mut log, checkpoint).await;
@@ -122,7 +124,7 @@ async fn close(mut log: Log<MemoryEnv>) -> CheckpointState {
     }
 }
 
-async fn finish(log: &mut Log<MemoryEnv>, checkpoint: checkpoint::LogCheckpoint<MemoryEnv>) {
+async fn finish(log: &mut Log, checkpoint: checkpoint::LogCheckpoint) {
     let env = log.env().clone();
     let done = checkpoint::write_checkpoints(&env, Path::new("/data"), &mut vec![checkpoint])
         .await
@@ -131,7 +133,7 @@ async fn finish(log: &mut Log<MemoryEnv>, checkpoint: checkpoint::LogCheckpoint<
 }
 
 /// All batches from `from` on, read as a consumer reads.
-async fn read(log: &Log<MemoryEnv>, from: Offset, bytes_max: u32) -> Vec<Batch> {
+async fn read(log: &Log, from: Offset, bytes_max: u32) -> Vec<Batch> {
     let (mut from, limit) = (from, log.end());
     let mut batches = Vec::new();
     while from < limit {
@@ -153,6 +155,6 @@ async fn read(log: &Log<MemoryEnv>, from: Offset, bytes_max: u32) -> Vec<Batch> 
     batches
 }
 
-async fn all(log: &Log<MemoryEnv>) -> Vec<Batch> {
+async fn all(log: &Log) -> Vec<Batch> {
     read(log, log.start(), 1 << 20).await
 }

@@ -3,7 +3,7 @@
 //! The time index gives a position before the record, the headers from there on give its batch, and the
 //! batch is decompressed. All of it happens outside the lock, on a view of the log.
 
-use ottla_base::env::{Env, FileOf};
+use ottla_base::env::erased::disk::DynFile;
 use ottla_base::types::{LeaderEpoch, Offset, TopicId};
 use ottla_protocol::records::batch::Batch;
 use ottla_protocol::records::compression::demand;
@@ -38,15 +38,15 @@ pub(crate) struct SearchMemory<'a> {
 }
 
 /// Searches a view of the log, without its lock.
-pub struct TimestampLookup<E: Env> {
-    view: LogView<E>,
+pub struct TimestampLookup {
+    view: LogView,
     start: Offset,
     /// Compaction may have removed records.
     has_gaps: bool,
 }
 
-impl<E: Env> TimestampLookup<E> {
-    pub(super) fn new(view: LogView<E>, start: Offset, has_gaps: bool) -> TimestampLookup<E> {
+impl TimestampLookup {
+    pub(super) fn new(view: LogView, start: Offset, has_gaps: bool) -> TimestampLookup {
         TimestampLookup { view, start, has_gaps }
     }
 
@@ -217,7 +217,7 @@ impl<E: Env> TimestampLookup<E> {
     }
 
     /// A search that found nothing must not go on behind lost records.
-    async fn check_whole(&self, part: &SegmentView, log: &FileOf<E>) -> Result<(), ReadError> {
+    async fn check_whole(&self, part: &SegmentView, log: &DynFile) -> Result<(), ReadError> {
         match part.is_active {
             true => Ok(()),
             false => self.view.check_end(part.base, log, self.has_gaps).await,

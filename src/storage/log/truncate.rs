@@ -20,8 +20,8 @@ use crate::log::segment::{FileKind, segment_path};
 use crate::log::txn_index::{self, TxnChecksum};
 
 /// A truncation that is being prepared.
-pub struct Truncation<E: Env> {
-    view: LogView<E>,
+pub struct Truncation {
+    view: LogView,
     config: Arc<LogConfig>,
     snapshots: Vec<Offset>,
     to: Offset,
@@ -66,14 +66,14 @@ impl TruncateError {
     }
 }
 
-impl<E: Env> Truncation<E> {
+impl Truncation {
     pub(super) fn new(
-        view: LogView<E>,
+        view: LogView,
         config: Arc<LogConfig>,
         snapshots: Vec<Offset>,
         to: Offset,
         truncations: u32,
-    ) -> Truncation<E> {
+    ) -> Truncation {
         Truncation { view, config, snapshots, to, truncations }
     }
 

@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
-use ottla_base::env::{Env, FileOf};
+use ottla_base::env::erased::disk::DynFile;
 use ottla_base::types::Offset;
 use serde::{Deserialize, Serialize};
 
@@ -105,7 +105,7 @@ fn checksum_after(blocks: &[Block]) -> TxnChecksum {
     blocks.last().map(|block| block.checksum).unwrap_or_default()
 }
 
-impl<E: Env> LogView<E> {
+impl LogView {
     /// Entries of the segment's transaction index, in their order. Among them are all that overlap
     /// `offsets`, and one whose last stable offset is past those, if there is any.
     pub(super) async fn aborted_near(
@@ -136,7 +136,7 @@ impl<E: Env> LogView<E> {
     async fn read_selection(
         &self,
         base: Offset,
-        file: &FileOf<E>,
+        file: &DynFile,
         Selection { blocks, rest }: Selection,
     ) -> Result<Option<Vec<AbortedTxn>>, ReadError> {
         let Some(rest_bytes) = Self::read_checked(file, &rest).await? else { return Ok(None) };
@@ -152,7 +152,7 @@ impl<E: Env> LogView<E> {
     }
 
     async fn read_checked(
-        file: &FileOf<E>,
+        file: &DynFile,
         part: &Range<TxnChecksum>,
     ) -> Result<Option<Bytes>, ReadError> {
         let at = part.start.bytes();

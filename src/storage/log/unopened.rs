@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use ottla_base::env::Env;
+use ottla_base::env::erased::DynEnv;
 use ottla_base::types::Offset;
 
 use crate::log::active_segment::ActiveSegment;
@@ -14,11 +14,7 @@ use crate::log::segments::Segments;
 use crate::log::verify::{Expected, Piece, SegmentVerifier, UNKNOWN_END};
 
 /// The segments at `bases`, for reads before the end of the log is known. All count as closed ones.
-pub(super) fn segments_of_unknown_end<E: Env>(
-    env: &E,
-    dir: &Path,
-    bases: &[Offset],
-) -> Segments<E> {
+pub(super) fn segments_of_unknown_end(env: &DynEnv, dir: &Path, bases: &[Offset]) -> Segments {
     let possible = bases.iter().copied().filter(|base| *base < UNKNOWN_END);
     let closed = possible.map(ClosedSegment::found).collect();
     Segments::new(env, dir, closed, ActiveSegment::new(UNKNOWN_END, 0), Arc::default())
@@ -26,8 +22,8 @@ pub(super) fn segments_of_unknown_end<E: Env>(
 
 /// Whether an intact batch lies at or after `position` of the first of the segments at `bases`, or in
 /// a later one. With `has_gaps`, offsets may be missing between batches.
-pub(super) async fn has_intact_batch_from<E: Env>(
-    env: &E,
+pub(super) async fn has_intact_batch_from(
+    env: &DynEnv,
     dir: &Path,
     has_gaps: bool,
     bases: &[Offset],

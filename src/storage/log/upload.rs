@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::io;
 
-use ottla_base::env::{Env, FileOf};
+use ottla_base::env::erased::disk::DynFile;
 use ottla_base::types::Offset;
 
 use super::producer_state::ProducerStates;
@@ -13,7 +13,7 @@ use super::retention::SegmentSummary;
 use super::txn_index::AbortedTxn;
 use super::{Log, producer_snapshot};
 
-impl<E: Env> Log<E> {
+impl Log {
     /// The active segment is the last. `None` if one was not measured yet.
     pub(crate) fn summaries(&self) -> Option<Vec<SegmentSummary>> {
         self.segments.summaries(self.end())
@@ -29,7 +29,7 @@ impl<E: Env> Log<E> {
         &self,
         from: Offset,
         to: Offset,
-    ) -> impl Future<Output = Result<Vec<AbortedTxn>, ReadError>> + use<E> {
+    ) -> impl Future<Output = Result<Vec<AbortedTxn>, ReadError>> + use<> {
         let view = self.segments.view(self.end(), [from, to]);
         async move { view.aborted_txns(from, to).await }
     }
@@ -38,7 +38,7 @@ impl<E: Env> Log<E> {
     pub fn producers_at(
         &self,
         end: Offset,
-    ) -> impl Future<Output = Result<RestoredProducers, ReadError>> + use<E> {
+    ) -> impl Future<Output = Result<RestoredProducers, ReadError>> + use<> {
         let view = self.segments.view(self.end(), [self.start(), end]);
         let snapshots = self.pending_checkpoint.snapshots().to_vec();
         async move { replay::producers_at(&view, &snapshots, end).await }
@@ -49,7 +49,7 @@ impl<E: Env> Log<E> {
         &mut self,
         base: Offset,
         producers: &ProducerStates,
-    ) -> io::Result<FileOf<E>> {
+    ) -> io::Result<DynFile> {
         let file = self.segments.write_snapshot(base, &producer_snapshot::encode(producers))?;
         self.pending_checkpoint.on_snapshot_rewritten(base);
         Ok(file)
@@ -65,11 +65,11 @@ impl<E: Env> Log<E> {
 
     /// Stores the producers at the end of the log, as another replica knows them. The caller calls
     /// `on_producers_written`, and makes the file and its name durable, before it appends.
-    pub(crate) fn write_producers(&self, snapshot: &[u8]) -> io::Result<FileOf<E>> {
+    pub(crate) fn write_producers(&self, snapshot: &[u8]) -> io::Result<DynFile> {
         self.segments.write_snapshot(self.end(), snapshot)
     }
 
-    pub(crate) fn on_producers_written(&mut self, producers: ProducerStates, file: FileOf<E>) {
+    pub(crate) fn on_producers_written(&mut self, producers: ProducerStates, file: DynFile) {
         self.pending_checkpoint.on_snapshot(self.end(), file);
         self.producers = producers;
     }

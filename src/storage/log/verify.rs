@@ -7,7 +7,8 @@
 use std::io;
 use std::ops::Range;
 
-use ottla_base::env::{Env, FileOf};
+use ottla_base::env::Env;
+use ottla_base::env::erased::disk::DynFile;
 use ottla_base::types::{LeaderEpoch, Offset};
 use ottla_protocol::records::batch::{Batch, BatchError, BatchHeader};
 
@@ -87,11 +88,11 @@ pub(crate) struct Expected {
 }
 
 /// Reads one segment, outside the lock. Its errors are a lack of resources, and never damage.
-pub(crate) struct SegmentVerifier<E: Env> {
-    pub(super) view: LogView<E>,
+pub(crate) struct SegmentVerifier {
+    pub(super) view: LogView,
     pub(super) segment: SegmentView,
     pub expected: Expected,
-    file: DamagedFile<FileOf<E>>,
+    file: DamagedFile<DynFile>,
     /// The size that the segment has had, as far as this process knows.
     known_bytes: u64,
     at: u64,
@@ -99,9 +100,9 @@ pub(crate) struct SegmentVerifier<E: Env> {
     next: Offset,
 }
 
-impl<E: Env> Log<E> {
+impl Log {
     /// A verifier at the start of the segment with `offset`.
-    pub(crate) fn verifier(&self, offset: Offset) -> io::Result<SegmentVerifier<E>> {
+    pub(crate) fn verifier(&self, offset: Offset) -> io::Result<SegmentVerifier> {
         let view = self.segments.view(self.end(), [offset; 2]);
         let segment = view.segment_for(offset);
         let expected = Expected {
@@ -135,9 +136,9 @@ impl Expected {
     }
 }
 
-impl<E: Env> SegmentVerifier<E> {
+impl SegmentVerifier {
     /// A verifier at the start of the segment that `expected` names.
-    pub(super) fn new(view: LogView<E>, expected: Expected) -> io::Result<SegmentVerifier<E>> {
+    pub(super) fn new(view: LogView, expected: Expected) -> io::Result<SegmentVerifier> {
         let segment = view.segment_for(expected.segment.start);
         let file = match view.open_log(&segment) {
             Ok((file, size)) => DamagedFile::new(Some(file), size),

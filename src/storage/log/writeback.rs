@@ -1,6 +1,6 @@
 //! Syncs the records that only the journal has made durable, while later appends go on to use it.
 
-use ottla_base::env::{Env, FileOf};
+use ottla_base::env::erased::disk::DynFile;
 use ottla_base::types::Offset;
 
 use crate::log::Log;
@@ -29,8 +29,8 @@ impl<F> SegmentPrefix<F> {
     }
 }
 
-impl<E: Env> Log<E> {
-    pub fn plan_writeback(&self) -> Writeback<FileOf<E>> {
+impl Log {
+    pub fn plan_writeback(&self) -> Writeback<DynFile> {
         if self.in_place_end() == self.durable_end() && !self.pending_flush.is_journaled() {
             return Writeback::Nothing;
         }
@@ -50,7 +50,7 @@ impl<E: Env> Log<E> {
     }
 
     /// To be called when `prefix` is synced. The durable end stays: only a flush moves it.
-    pub fn on_written_back(&mut self, prefix: &SegmentPrefix<FileOf<E>>) {
+    pub fn on_written_back(&mut self, prefix: &SegmentPrefix<DynFile>) {
         if prefix.truncations != self.offsets.truncations() {
             return;
         }

@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_base::env::erased::DynEnv;
 use ottla_base::env::probe::CleaningRules;
 use ottla_base::limits::bound::Bound;
 use tokio::sync::OwnedRwLockReadGuard;
@@ -49,7 +48,7 @@ pub struct PartitionCleaning<'a> {
     partition: &'a Arc<Partition>,
     /// While this is held, the directory of the log is not renamed.
     _stays: OwnedRwLockReadGuard<()>,
-    cleaning: LogCleaning<DynEnv>,
+    cleaning: LogCleaning,
     rules: CleaningRules,
 }
 
@@ -187,7 +186,7 @@ impl Partition {
     /// Swaps complete segments in, all or none. The caller holds the segments.
     pub(super) async fn replace_segments(
         self: &Arc<Self>,
-        segments: &[SegmentReplacement<DynEnv>],
+        segments: &[SegmentReplacement],
     ) -> Result<(), WriteError> {
         self.leave_journal().await.map_err(WriteError::Failed)?;
 
@@ -211,7 +210,7 @@ impl Partition {
         Ok(())
     }
 
-    async fn swap(&self, segments: &[SegmentReplacement<DynEnv>]) -> Result<(), WriteError> {
+    async fn swap(&self, segments: &[SegmentReplacement]) -> Result<(), WriteError> {
         SegmentReplacement::prepare_all(segments).await?;
         for segment in segments {
             self.publish_segment(segment).await?;
@@ -219,10 +218,7 @@ impl Partition {
         Ok(())
     }
 
-    async fn publish_segment(
-        &self,
-        segment: &SegmentReplacement<DynEnv>,
-    ) -> Result<(), WriteError> {
+    async fn publish_segment(&self, segment: &SegmentReplacement) -> Result<(), WriteError> {
         let reserve = self.flusher.reserve();
         loop {
             match segment.publish().await {
@@ -271,7 +267,7 @@ impl Partition {
 
 impl PartitionCleaning<'_> {
     /// Writes the next cleaned segment. `None` when all is done.
-    pub async fn next_segment(&mut self) -> Result<Option<SegmentReplacement<DynEnv>>, CleanError> {
+    pub async fn next_segment(&mut self) -> Result<Option<SegmentReplacement>, CleanError> {
         let next = self.cleaning.next_segment().await;
         if let Err(CleanError::Read(error)) = &next
             && self.partition.repair_index_after(error).await
@@ -286,7 +282,7 @@ impl PartitionCleaning<'_> {
     }
 
     /// Replaces old segments by a cleaned one. Readers of the old ones can continue.
-    pub async fn replace(&mut self, segment: SegmentReplacement<DynEnv>) -> Result<(), CleanError> {
+    pub async fn replace(&mut self, segment: SegmentReplacement) -> Result<(), CleanError> {
         let partition = self.partition;
         let _alone = partition.hold_segments().await;
         if !partition.lock().log.can_replace(&self.cleaning, &segment) {

@@ -10,7 +10,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use ottla_base::env::Branches;
-use ottla_base::env::erased::DynEnv;
 use ottla_base::limits::bound::Bound;
 use ottla_base::types::Offset;
 use serde::{Deserialize, Serialize};
@@ -128,7 +127,7 @@ impl State {
 }
 
 /// Applies the result of `readable_end`.
-pub(super) fn cut_before_hole(mut slice: FileSlice<DynEnv>, end: Option<u64>) -> FileSlice<DynEnv> {
+pub(super) fn cut_before_hole(mut slice: FileSlice, end: Option<u64>) -> FileSlice {
     if let Some(len) = end.and_then(|end| u32::try_from(end.checked_sub(slice.at)?).ok()) {
         slice.len = slice.len.min(len);
     }
@@ -372,7 +371,7 @@ impl Partition {
     fn open_verifier(
         &self,
         offset: Offset,
-    ) -> io::Result<Option<(SegmentVerifier<DynEnv>, LayoutVersion)>> {
+    ) -> io::Result<Option<(SegmentVerifier, LayoutVersion)>> {
         let Some(_stays) = self.hold_directory() else { return Ok(None) };
 
         let state = self.lock();

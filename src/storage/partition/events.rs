@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use ottla_base::cause;
 use ottla_base::env::Env;
-use ottla_base::env::erased::DynEnv;
 use ottla_base::env::probe::{Cause, CleaningRules, Event, RetentionRules};
 use ottla_base::types::{LeaderEpoch, Offset, TopicId};
 use ottla_config::tables::topic::TopicConfig;
@@ -70,7 +69,7 @@ impl Partition {
     }
 
     /// The response to a consumer's fetch has this slice.
-    pub fn report_fetched(&self, params: &FetchParams, limit: Offset, found: &FileSlice<DynEnv>) {
+    pub fn report_fetched(&self, params: &FetchParams, limit: Offset, found: &FileSlice) {
         if found.len > 0 && !params.from_follower {
             let (from, at, len) = (params.fetch_offset, found.at, found.len);
             self.probe(|topic, partition| Event::Fetched {

@@ -10,7 +10,6 @@ use std::{io, mem};
 use bytes::{Bytes, BytesMut};
 use ottla_base::env::clock::Clock;
 use ottla_base::env::disk::File;
-use ottla_base::env::erased::DynEnv;
 use ottla_base::env::{Branches, Env};
 use ottla_base::limits::bound::Work;
 use ottla_base::types::{LeaderEpoch, NodeId, Offset};
@@ -57,13 +56,13 @@ pub struct LogReadInfo {
     pub diverging: Option<EpochEndOffset>,
     /// The reader has everything that it may read.
     pub is_at_end: bool,
-    pub plan: ReadPlan<DynEnv>,
+    pub plan: ReadPlan,
 }
 
 pub struct FoundRecords {
     /// Its plan is spent.
     pub log: LogReadInfo,
-    pub slice: FileSlice<DynEnv>,
+    pub slice: FileSlice,
     /// Where the reader may go on, if the slice begins with a mirror's filler.
     pub after_filler: Option<Offset>,
     /// The offsets that the segment of the slice had when the read was planned.
@@ -90,7 +89,7 @@ pub enum FetchError {
 }
 
 /// The bytes of a slice.
-pub async fn read_bytes(slice: &FileSlice<DynEnv>) -> io::Result<Bytes> {
+pub async fn read_bytes(slice: &FileSlice) -> io::Result<Bytes> {
     let Some(file) = &slice.file else { return Ok(Bytes::new()) };
     let mut batches = BytesMut::with_capacity(slice.len as usize);
     while batches.len() < slice.len as usize {

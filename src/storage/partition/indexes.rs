@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_base::env::erased::DynEnv;
 use ottla_base::types::Offset;
 
 use crate::log::index_check::{IndexCheck, IndexFault, SegmentToCheck};
@@ -134,7 +133,7 @@ impl Partition {
         segment.txn_index_matches_checksum().await
     }
 
-    fn segment_to_check(&self, base: Offset) -> Option<SegmentToCheck<DynEnv>> {
+    fn segment_to_check(&self, base: Offset) -> Option<SegmentToCheck> {
         let state = self.lock();
         state.log.segment_to_check(base).filter(|_| state.unavailable.is_none())
     }
@@ -147,7 +146,7 @@ impl Partition {
 
     async fn finish_index_check(
         &self,
-        mut segment: SegmentToCheck<DynEnv>,
+        mut segment: SegmentToCheck,
         mut check: IndexCheck,
     ) -> Result<(), ReadError> {
         let base = segment.base();

@@ -8,7 +8,6 @@ use std::time::Duration;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::disk::File;
-use ottla_base::env::erased::DynEnv;
 use ottla_base::env::probe::Cause;
 use ottla_base::types::{LeaderEpoch, Offset};
 use ottla_config::tables::topic::TopicConfig;
@@ -144,7 +143,7 @@ impl Partition {
 
     /// Begins a checkpoint, so that recovery starts at a later offset. `None` if nothing has changed since
     /// the last one. Then the log is idle, and its files are closed.
-    pub fn begin_checkpoint(self: &Arc<Self>) -> io::Result<Option<LogCheckpoint<DynEnv>>> {
+    pub fn begin_checkpoint(self: &Arc<Self>) -> io::Result<Option<LogCheckpoint>> {
         let mut state = self.lock();
         if state.is_deleted() {
             return Ok(None);
@@ -174,7 +173,7 @@ impl Partition {
         self.mark_changed(&mut self.lock());
     }
 
-    pub fn on_checkpoint_abandoned(&self, abandoned: LogCheckpoint<DynEnv>) {
+    pub fn on_checkpoint_abandoned(&self, abandoned: LogCheckpoint) {
         self.lock().log.on_checkpoint_abandoned(abandoned);
     }
 
@@ -193,7 +192,7 @@ impl Partition {
 
     /// Completes the files of the log at a shutdown, after its last flush. Unless the disk
     /// `has_inodes` for the files of all its logs, none is created that a start can do without.
-    pub fn begin_close(&self, has_inodes: bool) -> io::Result<Option<LogCheckpoint<DynEnv>>> {
+    pub fn begin_close(&self, has_inodes: bool) -> io::Result<Option<LogCheckpoint>> {
         let mut state = self.lock();
         let stopping = matches!(state.unavailable, Some(Unavailable::Stopping));
         if !stopping || state.log.in_place_end() < state.log.end() {
@@ -332,7 +331,7 @@ impl Partition {
     }
 
     /// If the active segment has expired, too, a new one is begun, with the disk reserve if necessary.
-    fn begin_delete_old_segments(&self) -> io::Result<Option<SegmentDeletion<DynEnv>>> {
+    fn begin_delete_old_segments(&self) -> io::Result<Option<SegmentDeletion>> {
         let now_ms = self.env.clock().wall_ms();
         let mut state = self.lock();
         let is_paused = self.is_retention_paused.load(Ordering::Relaxed);

@@ -6,7 +6,6 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_base::env::erased::DynEnv;
 use ottla_base::types::{LeaderEpoch, Offset, ProducerId, ProducerIdAndEpoch, VerificationGuard};
 use ottla_config::tables::topic::TopicConfig;
 use ottla_protocol::records::batch::Batch;
@@ -236,7 +235,7 @@ impl Partition {
     pub(super) fn write(
         self: &Arc<Self>,
         state: &mut State,
-        append: impl FnOnce(&mut Log<DynEnv>) -> Result<AppendInfo, AppendError>,
+        append: impl FnOnce(&mut Log) -> Result<AppendInfo, AppendError>,
     ) -> Result<AppendInfo, ProduceError> {
         let appended = self.flusher.append_if_space(&mut state.log, append);
         let info = appended.inspect_err(|error| self.take_offline_if_failed(state, error))?;

@@ -14,7 +14,6 @@ use std::time::Duration;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::disk::Disk;
-use ottla_base::env::erased::DynEnv;
 use ottla_base::limits::bound::Bound;
 use ottla_base::types::{Instant, Offset};
 use tokio::sync::OwnedRwLockReadGuard;
@@ -40,7 +39,7 @@ pub struct PartitionRecopy<'a> {
     offsets: Range<Offset>,
     /// The offset of the truncation that waits for the copy.
     cut: Option<Offset>,
-    copy: Recopy<DynEnv>,
+    copy: Recopy,
     /// How far the source had compacted at its first answer.
     source_cleaned_end: Option<Offset>,
     /// A later compaction of the source may remove the tombstone of a value that is already copied.
@@ -212,7 +211,7 @@ impl PartitionRecopy<'_> {
     }
 
     /// Swaps all new segments in. The caller removes the old files.
-    pub(crate) async fn swap(&mut self) -> Result<Vec<SegmentReplacement<DynEnv>>, RepairError> {
+    pub(crate) async fn swap(&mut self) -> Result<Vec<SegmentReplacement>, RepairError> {
         let partition = self.partition;
         let _alone = partition.hold_segments().await;
         partition.lock().check_unchanged_since(self.survey)?;

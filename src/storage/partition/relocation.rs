@@ -5,7 +5,6 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ottla_base::env::erased::DynEnv;
 use ottla_base::env::{Branches, Env};
 use ottla_base::limits::bound::Bound;
 use ottla_base::types::Offset;
@@ -103,7 +102,7 @@ impl Partition {
     }
 
     /// The checkpoint entries of the log that takes the place of this one.
-    pub fn offsets_of_copy(&self, copy: &Log<DynEnv>) -> CheckpointOffsets {
+    pub fn offsets_of_copy(&self, copy: &Log) -> CheckpointOffsets {
         let state = self.lock();
         CheckpointOffsets {
             recovery_point: copy.recovery_point(),

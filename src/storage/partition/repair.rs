@@ -6,7 +6,6 @@ use std::sync::Arc;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::disk::Disk;
-use ottla_base::env::erased::DynEnv;
 use ottla_protocol::records::batch::Batch;
 use tokio::sync::OwnedRwLockReadGuard;
 
@@ -52,7 +51,7 @@ impl From<io::Error> for RepairError {
 pub struct SegmentRepair<'a> {
     partition: &'a Arc<Partition>,
     survey: &'a Survey,
-    rewrite: SegmentRewrite<DynEnv>,
+    rewrite: SegmentRewrite,
     _paused: RetentionPause<'a>,
     /// While this is held, the directory of the log is not renamed.
     _stays: OwnedRwLockReadGuard<()>,
@@ -151,7 +150,7 @@ impl SegmentRepair<'_> {
     }
 
     /// Makes the new segment durable, and swaps it in. The caller removes the old files.
-    pub(crate) async fn swap(&mut self) -> Result<SegmentReplacement<DynEnv>, RepairError> {
+    pub(crate) async fn swap(&mut self) -> Result<SegmentReplacement, RepairError> {
         let partition = self.partition;
         let segment = self.rewrite.finish().await?;
 

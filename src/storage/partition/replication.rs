@@ -10,7 +10,6 @@ use std::time::Duration;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::disk::File;
-use ottla_base::env::erased::DynEnv;
 use ottla_base::limits::bound::{Bound, Branch};
 use ottla_base::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset};
 use ottla_protocol::records::batch::Batch;
@@ -446,7 +445,7 @@ impl Partition {
         state: &mut State,
         truncation: ReplicaTruncation,
         now_ms: i64,
-    ) -> Result<Option<Truncation<DynEnv>>, TruncateError> {
+    ) -> Result<Option<Truncation>, TruncateError> {
         let start = match truncation {
             ReplicaTruncation::To(to) if to > state.log.first_offset() || to >= state.log.end() => {
                 return Ok(state.log.begin_truncate(to)?);

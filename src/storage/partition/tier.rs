@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use ottla_base::env::Env;
 use ottla_base::env::disk::{Disk, File};
-use ottla_base::env::erased::DynEnv;
 use ottla_base::types::{Instant, LeaderEpoch, NodeId, Offset};
 use serde::{Deserialize, Serialize};
 
@@ -175,7 +174,7 @@ impl State {
     pub(super) fn begin_delete_tiered(
         &mut self,
         now_ms: i64,
-    ) -> io::Result<Option<SegmentDeletion<DynEnv>>> {
+    ) -> io::Result<Option<SegmentDeletion>> {
         let Some(segments) = self.log.checked_summaries() else { return Ok(None) };
         let (start, high_watermark) = (self.log.start(), self.replica.high_watermark());
         let expired = |(retention_ms, retention_bytes), limit| {

@@ -84,7 +84,7 @@ impl Partition {
     async fn find_slice(
         &self,
         Range { start: from, end: limit }: Range<Offset>,
-    ) -> Result<FileSlice<DynEnv>, FetchError> {
+    ) -> Result<FileSlice, FetchError> {
         let request = ReadRequest {
             from,
             limit,
@@ -133,7 +133,7 @@ impl Partition {
         &self,
         epoch: LeaderEpoch,
         offsets: &Range<Offset>,
-        slice: &FileSlice<DynEnv>,
+        slice: &FileSlice,
         buffers: &BlockBuffers,
     ) -> Result<Option<LocalBatches>, FetchError> {
         let from = offsets.start;

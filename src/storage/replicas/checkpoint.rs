@@ -14,7 +14,6 @@ use std::sync::Arc;
 
 use ottla_base::cause;
 use ottla_base::env::disk::Disk;
-use ottla_base::env::erased::DynEnv;
 use ottla_base::env::{Branches, Env};
 use ottla_base::limits::bound::Bound;
 use tracing::error;
@@ -118,7 +117,7 @@ impl Storage {
         &self,
         directory: &LogDirectory,
         logs: &[Arc<Partition>],
-        begin: impl Fn(&Arc<Partition>) -> io::Result<Option<checkpoint::LogCheckpoint<DynEnv>>>,
+        begin: impl Fn(&Arc<Partition>) -> io::Result<Option<checkpoint::LogCheckpoint>>,
         room: Option<ReserveUse>,
     ) -> CheckpointOutcome {
         let mut done = CheckpointOutcome::Written;
@@ -180,7 +179,7 @@ impl Storage {
         &self,
         directory: &LogDirectory,
         logs: &[Arc<Partition>],
-        begin: impl Fn(&Arc<Partition>) -> io::Result<Option<checkpoint::LogCheckpoint<DynEnv>>>,
+        begin: impl Fn(&Arc<Partition>) -> io::Result<Option<checkpoint::LogCheckpoint>>,
         room: Option<ReserveUse>,
         pace: Pace,
     ) -> CheckpointOutcome {
@@ -205,7 +204,7 @@ impl Storage {
         &self,
         directory: &LogDirectory,
         logs: &[Arc<Partition>],
-        begin: impl Fn(&Arc<Partition>) -> io::Result<Option<checkpoint::LogCheckpoint<DynEnv>>>,
+        begin: impl Fn(&Arc<Partition>) -> io::Result<Option<checkpoint::LogCheckpoint>>,
         pace: Pace,
     ) -> Result<(), WriteError> {
         if directory.flusher.offline().is_some() {

@@ -19,7 +19,6 @@ use ottla_base::cause;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::counter::Counter;
 use ottla_base::env::disk::Disk;
-use ottla_base::env::erased::DynEnv;
 use ottla_base::env::{Branches, Env, probe};
 use ottla_base::limits::bound::Bound;
 use ottla_base::limits::retry_warning::RetryWarning;
@@ -34,7 +33,7 @@ use crate::directory::LogDirectory;
 use crate::directory::name::TopicPartition;
 use crate::directory::startup::{LocatedLog, LocatedLogs, take_log};
 use crate::log::Log;
-use crate::log::recovery::{CheckpointState, KnownState, OpenError, RecoveredLog};
+use crate::log::recovery::{CheckpointState, OpenError, RecoveredLog};
 use crate::log::write_error::{WriteError, is_out_of_resources};
 use crate::partition::Partition;
 use crate::partition::maintenance::log_config;
@@ -69,7 +68,7 @@ impl LogToOpen {
 }
 
 struct OpenedLog {
-    log: Log<DynEnv>,
+    log: Log,
     high_watermark: Offset,
     corrupt_segments: Vec<Offset>,
 }
@@ -373,24 +372,18 @@ impl Storage {
         let mut known = CheckpointState {
             clean_shutdown: located.clean_shutdown,
             synced_by_owner,
+            synced_end: located.synced_end(name),
+            is_from_kafka: located.is_from_kafka(name),
             ..checkpointed.state()
         };
-        let mut synced_end = located.synced_end(name);
-        let is_from_kafka = located.is_from_kafka(name);
         let expiration_ms = i64::from(self.settings().config.producer_id_expiration_ms);
         let config = Arc::new(log_config(config, expiration_ms, self.env.random_u64()));
         let first_offset = Offset(self.env.first_value(Counter::Offset(&topic.name)));
         let mut retried = false;
-        let (RecoveredLog { log, corrupt_segments, .. }, state, now_ms) = loop {
+        let (RecoveredLog { log, corrupt_segments, .. }, now_ms) = loop {
             let (env, now_ms) = (self.env.clone(), self.env.clock().wall_ms());
             known.log_start = known.log_start.max(first_offset);
-            let state = KnownState {
-                checkpoints: known,
-                synced_end,
-                trusts_base_offsets: false,
-                is_from_kafka,
-            };
-            match Log::recover_boxed(env, &path, topic.id, config.clone(), state, now_ms).await {
+            match Log::open(env, &path, topic.id, config.clone(), known, now_ms).await {
                 Err(why @ (OpenError::TopicIdMismatch { .. } | OpenError::Deleted { .. }))
                     if !retried =>
                 {
@@ -400,8 +393,11 @@ impl Storage {
                     self.remove_stale_entries(directory, name, &path).await?;
                     let renamed = self.rename_to_stray(directory, name);
                     renamed.map_err(|error| OpenError::Io { dir: path.clone(), error })?;
-                    known = CheckpointState { synced_by_owner, ..CheckpointState::default() };
-                    synced_end = Offset(0);
+                    known = CheckpointState {
+                        synced_by_owner,
+                        is_from_kafka: known.is_from_kafka,
+                        ..CheckpointState::default()
+                    };
                     checkpointed = Default::default();
                     retried = true;
                 }
@@ -412,11 +408,11 @@ impl Storage {
                     let follows = epoch.map_or(Ok(()), |epoch| log.epochs().check_follows(epoch));
                     follows
                         .map_err(|older| OpenError::StaleMetadata { dir: path.clone(), older })?;
-                    break (recovered, state, now_ms);
+                    break (recovered, now_ms);
                 }
             }
         };
-        report_missing_end(name, &path, log.end(), state);
+        report_missing_end(name, &path, log.end(), known);
         self.report_opened((topic.id, name.partition), &log, path, Some(now_ms));
         Ok(OpenedLog { log, high_watermark: checkpointed.high_watermark, corrupt_segments })
     }
@@ -426,7 +422,7 @@ impl Storage {
     pub(super) fn report_opened(
         &self,
         (topic, partition): TopicIdPartition,
-        log: &Log<DynEnv>,
+        log: &Log,
         dir: PathBuf,
         expired_at_ms: Option<i64>,
     ) {
@@ -476,12 +472,12 @@ impl Storage {
     }
 }
 
-fn report_missing_end(name: &TopicPartition, path: &Path, end: Offset, state: KnownState) {
+fn report_missing_end(name: &TopicPartition, path: &Path, end: Offset, state: CheckpointState) {
     if !state.has_synced_beyond(end) {
         return;
     }
 
-    let KnownState { synced_end, is_from_kafka, .. } = state;
+    let CheckpointState { synced_end, is_from_kafka, .. } = state;
     if is_from_kafka {
         warn!(log = %name, dir = %path.display(), %end, %synced_end,
             "a log ends before Kafka's recovery point. Unless Kafka was killed while it truncated \

@@ -19,7 +19,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::disk::Disk;
-use ottla_base::env::erased::DynEnv;
 use ottla_base::env::{Branches, Env};
 use ottla_base::limits::bound::{Bound, Work};
 use ottla_base::limits::retry_warning::RetryWarning;
@@ -57,7 +56,7 @@ pub struct LogMove {
 
 /// The copy, while only this task knows it.
 struct LogCopy {
-    log: Log<DynEnv>,
+    log: Log,
     path: PathBuf,
     source: CopySource,
     /// Batches below this offset may be missing, so the copy takes the producers of the log here.
@@ -214,17 +213,11 @@ impl Storage {
         let config = log_config(&partition.config(), expiration_ms, self.env.random_u64());
         let known = CheckpointState { log_start, ..CheckpointState::default() };
         let now_ms = self.env.clock().wall_ms();
-        let opened = Log::open_boxed(
-            self.env.clone(),
-            &path,
-            partition.topic_id,
-            config.into(),
-            known,
-            now_ms,
-        );
+        let opened =
+            Log::open(self.env.clone(), &path, partition.topic_id, config.into(), known, now_ms);
         // On a full disk the directory may be there without its files.
         let remove = |_: &OpenError| to.files.remove_log_later(path.clone(), RemovalDelay::NONE);
-        let (log, _) = opened.await.inspect_err(remove)?;
+        let log = opened.await.inspect_err(remove)?.log;
 
         // A new replica of a tiered log asks for the producers at its first local batch.
         let complete_from = match source.is_cleaned && !partition.config().is_tiered() {
@@ -410,7 +403,7 @@ impl Storage {
         self: &Arc<Self>,
         key: TopicIdPartition,
         old: &Arc<Partition>,
-        log: Log<DynEnv>,
+        log: Log,
         directory: &Arc<LogDirectory>,
         name: &TopicPartition,
     ) {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use flate2::read::GzDecoder;
 use ottla_base::env::disk::File;
+use ottla_base::env::erased::DynEnv;
 use ottla_base::types::Offset;
 use ottla_os::TokioEnv;
 use ottla_protocol::records::batch::Batch;
@@ -50,7 +51,7 @@ impl Golden {
         text.lines().skip(2).map(entry).collect()
     }
 
-    pub async fn open(&self, partition: &str) -> (Log<TokioEnv>, RecoveryReport) {
+    pub async fn open(&self, partition: &str) -> (Log, RecoveryReport) {
         let dir = self.data().join(partition);
         let offset = |name| Offset(self.checkpoint(name).get(partition).copied().unwrap_or(0));
         let known = CheckpointState {
@@ -66,7 +67,9 @@ impl Golden {
         )
         .unwrap();
         let env = TokioEnv::new(tokio::runtime::Handle::current());
-        Log::open(env, &dir, id, Arc::new(config(partition)), known, NOW_MS).await.unwrap()
+        let config = Arc::new(config(partition));
+        let opened = Log::open(DynEnv::new(env), &dir, id, config, known, NOW_MS).await.unwrap();
+        (opened.log, opened.report)
     }
 }
 
@@ -87,7 +90,7 @@ pub fn expected(name: &str) -> Value {
 }
 
 /// Reads a log as a consumer does, in small fetches.
-pub async fn consume(log: &Log<TokioEnv>, committed: bool) -> Vec<Batch> {
+pub async fn consume(log: &Log, committed: bool) -> Vec<Batch> {
     let limit = if committed { log.last_stable_offset(log.end()) } else { log.end() };
     let mut from = log.start();
     let mut batches = Vec::new();

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
+use ottla_base::env::erased::DynEnv;
 use ottla_base::types::LeaderEpoch;
 use ottla_os::TokioEnv;
 use ottla_storage::log::checksums::CHECKSUMS_FILE;
@@ -56,15 +57,16 @@ async fn rewrite(golden: &Golden, partition: &str, config: LogConfig) -> tempfil
     let env = TokioEnv::new(tokio::runtime::Handle::current());
     let known = CheckpointState::default();
     let now_ms = 1_900_000_000_000;
-    let opened = Log::open(env.clone(), &path, id, Arc::new(config), known, now_ms).await;
-    let (mut log, _) = opened.unwrap();
+    let opened =
+        Log::open(DynEnv::new(env.clone()), &path, id, Arc::new(config), known, now_ms).await;
+    let mut log = opened.unwrap().log;
     for batch in batches {
         log.append_as_follower(&[batch], LeaderEpoch(i32::MAX), now_ms).unwrap();
         let end = log.begin_flush(&mut FlushBatch::default()).unwrap();
         log.on_flushed(end);
     }
     let checkpoint = log.begin_close(false).unwrap().unwrap();
-    checkpoint::write_checkpoints(&env, dir.path(), &mut vec![checkpoint]).await.unwrap();
+    checkpoint::write_checkpoints(&DynEnv::new(env), dir.path(), &mut vec![checkpoint]).await.unwrap();
     dir
 }
 

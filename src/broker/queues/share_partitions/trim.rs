@@ -6,7 +6,6 @@
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
-use ottla_base::env::erased::DynEnv;
 use ottla_coordinator::delivery::window::acquire::Acquired;
 use ottla_protocol::records::batch::Batch;
 use ottla_protocol::records::build::{BatchBuilder, BatchOptions};
@@ -36,7 +35,7 @@ impl Delivered {
         let whole = match &self.source {
             BatchSource::Memory(bytes) => Ok(bytes.slice(start as usize..end as usize)),
             BatchSource::File(file) => {
-                let slice = FileSlice::<DynEnv> {
+                let slice = FileSlice {
                     file: Some(file.clone()),
                     at: start,
                     len: (end - start) as u32,

@@ -47,7 +47,7 @@ impl Quorum {
     /// Writes a checkpoint of the log.
     pub(super) async fn checkpoint(
         &self,
-        begin: impl Fn(&mut Log<DynEnv>) -> io::Result<Option<checkpoint::LogCheckpoint<DynEnv>>>,
+        begin: impl Fn(&mut Log) -> io::Result<Option<checkpoint::LogCheckpoint>>,
         reserve_use: Option<ReserveUse>,
     ) -> Result<(), QuorumError> {
         let Shared { dir, flusher, .. } = &*self.shared;
@@ -71,7 +71,7 @@ impl Quorum {
 
     async fn try_checkpoint(
         &self,
-        begin: impl Fn(&mut Log<DynEnv>) -> io::Result<Option<checkpoint::LogCheckpoint<DynEnv>>>,
+        begin: impl Fn(&mut Log) -> io::Result<Option<checkpoint::LogCheckpoint>>,
     ) -> Result<(), WriteError> {
         let Shared { env, options, flusher, .. } = &*self.shared;
         if self.shared.replica().log.is_failed() {

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use ottla_base::cause;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_base::env::erased::DynEnv;
 use ottla_base::types::{Instant, LeaderEpoch, NodeId, Offset};
 use ottla_storage::log::truncate::TruncateError;
 use ottla_storage::log::{Log, atomic_write};
@@ -302,7 +301,7 @@ impl Shared {
 
     pub(super) async fn wait_until_flushed(
         &self,
-        is_done: impl Fn(&Log<DynEnv>) -> bool,
+        is_done: impl Fn(&Log) -> bool,
     ) -> Result<(), QuorumError> {
         loop {
             let mut flushed = std::pin::pin!(self.flushed.notified());

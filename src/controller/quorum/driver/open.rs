@@ -19,7 +19,7 @@ use ottla_storage::directory::error::RESTORE_ID_FILE;
 use ottla_storage::directory::flusher::{FlushFlags, Flusher};
 use ottla_storage::directory::reserve::ReserveUse;
 use ottla_storage::log::read::ReadRequest;
-use ottla_storage::log::recovery::CheckpointState;
+use ottla_storage::log::recovery::{CheckpointState, RecoveredLog};
 use ottla_storage::log::{Log, atomic_write};
 use tokio::sync::{Notify, watch};
 use tracing::warn;
@@ -247,7 +247,7 @@ impl Shared {
 }
 
 impl Replica {
-    fn new(raft: Raft, log: Log<DynEnv>, snapshots: Vec<SnapshotId>) -> Replica {
+    fn new(raft: Raft, log: Log, snapshots: Vec<SnapshotId>) -> Replica {
         Replica {
             raft,
             log,
@@ -286,7 +286,7 @@ struct OpeningLog<'a> {
 impl OpeningLog<'_> {
     /// Opens the log that continues from `snapshot`. Also returns the number of removed bytes of an interrupted
     /// write.
-    async fn open(&self, snapshot: SnapshotId) -> Result<(Log<DynEnv>, u64), QuorumError> {
+    async fn open(&self, snapshot: SnapshotId) -> Result<(Log, u64), QuorumError> {
         let &OpeningLog { env, dir, options, epoch_max, now_ms } = self;
         let &Options { clean, committed_end: committed, .. } = options;
         let is_restart_pending = snapshot::is_restart_pending(env.disk(), dir, snapshot);
@@ -303,7 +303,8 @@ impl OpeningLog<'_> {
             ..CheckpointState::default()
         };
         let (config, id) = (Arc::new(options.log.clone()), TopicId::METADATA);
-        let (log, report) = Log::open_boxed(env.clone(), dir, id, config, known, now_ms).await?;
+        let RecoveredLog { log, report, .. } =
+            Log::open(env.clone(), dir, id, config, known, now_ms).await?;
         probes::opened(&log, dir, now_ms);
         if log.start() > snapshot.end {
             return Err(QuorumError::NoSnapshot { start: log.start() });
@@ -322,11 +323,11 @@ impl OpeningLog<'_> {
     }
 
     /// Replaces the log with an empty one, which continues from `snapshot`.
-    async fn restart(&self, snapshot: SnapshotId) -> Result<Log<DynEnv>, QuorumError> {
+    async fn restart(&self, snapshot: SnapshotId) -> Result<Log, QuorumError> {
         let &OpeningLog { env, dir, options, now_ms, .. } = self;
         let failed = |error| io_error("restart", dir)(error);
         let (config, id) = (Arc::new(options.log.clone()), TopicId::METADATA);
-        let mut log = Log::create_boxed(env.clone(), dir, id, config, snapshot.end, now_ms).await?;
+        let mut log = Log::create_anew(env.clone(), dir, id, config, snapshot.end, now_ms).await?;
         // This must be durable before anything is appended. The log has no flusher yet.
         log.flush().await.map_err(failed)?;
         probes::truncated(&log);
@@ -337,7 +338,7 @@ impl OpeningLog<'_> {
 
 /// Whether the log ends before the snapshot, or diverges from it. This happens if the replica crashed after
 /// it had received the snapshot from the leader, before it restarted its log.
-fn is_inconsistent_with(log: &Log<DynEnv>, snapshot: SnapshotId) -> bool {
+fn is_inconsistent_with(log: &Log, snapshot: SnapshotId) -> bool {
     let diverged = log.latest_epoch().is_some_and(|latest| latest < snapshot.epoch);
     log.end() < snapshot.end || diverged
 }

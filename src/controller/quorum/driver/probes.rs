@@ -14,7 +14,7 @@ use crate::quorum::voters::ReplicaKey;
 
 const TOPIC: TopicId = TopicId::METADATA;
 
-pub fn opened(log: &Log<DynEnv>, dir: &Path, now_ms: i64) {
+pub fn opened(log: &Log, dir: &Path, now_ms: i64) {
     log.env().probe(|| probe::Event::LogOpened {
         topic: TOPIC,
         partition: PARTITION,
@@ -57,7 +57,7 @@ pub fn voters(env: &DynEnv, raft: &Raft) {
     });
 }
 
-pub fn truncated(log: &Log<DynEnv>) {
+pub fn truncated(log: &Log) {
     let (topic, partition, start, end) = (TOPIC, PARTITION, log.start(), log.end());
     log.env().probe(|| probe::Event::Truncated { topic, partition, start, end });
 }

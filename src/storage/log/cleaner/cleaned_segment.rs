@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ottla_base::env::disk::{Disk, File, Open};
-use ottla_base::env::{Branches, Env, FileOf};
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::erased::disk::DynFile;
+use ottla_base::env::{Branches, Env};
 use ottla_base::limits::bound::Bound;
 use ottla_base::types::Offset;
 use ottla_protocol::records::batch::{Batch, BatchHeader};
@@ -26,15 +28,15 @@ use crate::log::{LogConfig, deleted_files};
 const KINDS: [FileKind; 4] =
     [FileKind::Log, FileKind::Index, FileKind::TimeIndex, FileKind::TxnIndex];
 
-pub(super) struct CleanedSegment<E: Env> {
-    env: E,
+pub(super) struct CleanedSegment {
+    env: DynEnv,
     dir: Arc<Path>,
     config: Arc<LogConfig>,
     /// The bases of the old segments. The new segment has the base of the first one.
     bases: Vec<Offset>,
-    holds: Vec<Option<Hold<FileOf<E>>>>,
+    holds: Vec<Option<Hold<DynFile>>>,
     old_bytes: u64,
-    log: FileOf<E>,
+    log: DynFile,
     size: u64,
     unsynced_bytes: u64,
     index: SegmentIndex,
@@ -47,13 +49,13 @@ pub(super) struct CleanedSegment<E: Env> {
     pub follows_others: bool,
 }
 
-impl<E: Env> CleanedSegment<E> {
+impl CleanedSegment {
     pub fn create(
-        env: &E,
+        env: &DynEnv,
         dir: &Arc<Path>,
         config: &Arc<LogConfig>,
         base: Offset,
-    ) -> Result<CleanedSegment<E>, WriteError> {
+    ) -> Result<CleanedSegment, WriteError> {
         let path = cleaned_segment_path(dir, base, FileKind::Log);
         let created = || {
             let log = env.disk().open(&path, Open::OrCreate)?;
@@ -90,7 +92,7 @@ impl<E: Env> CleanedSegment<E> {
     }
 
     /// Begins to take the batches of this old segment.
-    pub fn begin(&mut self, view: &LogView<E>, segment: &SegmentView, measured: Measured) {
+    pub fn begin(&mut self, view: &LogView, segment: &SegmentView, measured: Measured) {
         assert!(self.bases.last().is_none_or(|last| *last < segment.base), "oldest first");
         self.bases.push(segment.base);
         self.holds.push(view.handles.hold(segment.base));
@@ -135,7 +137,7 @@ impl<E: Env> CleanedSegment<E> {
     pub async fn finish(
         mut self,
         aborted: Vec<AbortedTxn>,
-    ) -> Result<Option<SegmentReplacement<E>>, CleanError> {
+    ) -> Result<Option<SegmentReplacement>, CleanError> {
         let done = self.complete(&aborted).await;
         if !matches!(done, Ok(true)) {
             self.discard()?;

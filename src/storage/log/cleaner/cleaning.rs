@@ -7,7 +7,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use ottla_base::env::{Env, FileOf};
+use ottla_base::env::Env;
+use ottla_base::env::erased::disk::DynFile;
 use ottla_base::types::{LeaderEpoch, Offset, ProducerId};
 use ottla_protocol::records::batch::Batch;
 
@@ -26,13 +27,13 @@ use crate::log::read::{LogView, ReadError, SegmentView};
 use crate::log::scan::{BatchScanner, Step};
 use crate::log::segment::Measured;
 
-pub struct LogCleaning<E: Env> {
-    pub(super) view: LogView<E>,
+pub struct LogCleaning {
+    pub(super) view: LogView,
     pub(super) config: Arc<LogConfig>,
     pub(super) range: CleanableRange,
     pub(super) producers: std::collections::BTreeMap<ProducerId, LastOfProducer>,
     pub(super) options: CleanerOptions,
-    pub(super) throttle: Throttle<E>,
+    pub(super) throttle: Throttle,
     pub(super) now_ms: i64,
     /// The number of truncations of the log when this cleaning began.
     pub(super) truncations: u32,
@@ -44,9 +45,9 @@ pub struct LogCleaning<E: Env> {
     pub(crate) reading: Offset,
 }
 
-impl<E: Env> LogCleaning<E> {
+impl LogCleaning {
     /// Writes the next cleaned segment. `None` at the end of what is cleaned.
-    pub async fn next_segment(&mut self) -> Result<Option<SegmentReplacement<E>>, CleanError> {
+    pub async fn next_segment(&mut self) -> Result<Option<SegmentReplacement>, CleanError> {
         if self.filter.is_none() {
             // A roll at the recovery point may have come after the checkpoint.
             sync_producers(&self.view.env, &self.view.dir, self.range.end).await?;
@@ -89,7 +90,7 @@ impl<E: Env> LogCleaning<E> {
     /// Fills a cleaned segment from one old segment, and from the following ones that fit.
     async fn fill(
         &mut self,
-        cleaned: &mut CleanedSegment<E>,
+        cleaned: &mut CleanedSegment,
         first: SegmentView,
     ) -> Result<(), CleanError> {
         self.filter_segment(&first, cleaned).await?;
@@ -160,7 +161,7 @@ impl<E: Env> LogCleaning<E> {
     async fn filter_segment(
         &mut self,
         segment: &SegmentView,
-        cleaned: &mut CleanedSegment<E>,
+        cleaned: &mut CleanedSegment,
     ) -> Result<(), CleanError> {
         let mut reader = self.reader(segment, segment.base).await?;
         while let Some(batches) = reader.next(&mut self.throttle).await? {
@@ -180,7 +181,7 @@ impl<E: Env> LogCleaning<E> {
         &mut self,
         segment: &SegmentView,
         from: Offset,
-    ) -> Result<SegmentReader<FileOf<E>>, CleanError> {
+    ) -> Result<SegmentReader<DynFile>, CleanError> {
         self.reading = segment.base;
         let (log, size) = self.view.open_log(segment)?;
         // The new segment would hide that records were lost.
@@ -206,10 +207,7 @@ struct SegmentReader<F> {
 }
 
 impl<F: ottla_base::env::disk::File> SegmentReader<F> {
-    async fn next<E: Env>(
-        &mut self,
-        throttle: &mut Throttle<E>,
-    ) -> Result<Option<Vec<Batch>>, CleanError> {
+    async fn next(&mut self, throttle: &mut Throttle) -> Result<Option<Vec<Batch>>, CleanError> {
         let begin = self.scanner.at();
         let mut batches = Vec::new();
         while self.scanner.at() - begin < u64::from(self.bytes.max(1)) {

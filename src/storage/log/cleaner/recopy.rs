@@ -9,7 +9,6 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use ottla_base::env::Env;
 use ottla_base::types::Offset;
 use ottla_protocol::records::batch::Batch;
 
@@ -27,8 +26,8 @@ use crate::log::write_error::WriteError;
 use crate::log::{Log, LogConfig, txn_index};
 
 #[must_use = "it is finished or discarded"]
-pub(crate) struct Recopy<E: Env> {
-    view: LogView<E>,
+pub(crate) struct Recopy {
+    view: LogView,
     config: Arc<LogConfig>,
     /// Its segment is the old one whose batches come next.
     expected: Expected,
@@ -36,19 +35,19 @@ pub(crate) struct Recopy<E: Env> {
     rest: Range<Offset>,
     /// The producers behind the complete segments.
     producers: ProducerStates,
-    current: Option<NewSegment<E>>,
-    complete: Vec<SegmentReplacement<E>>,
+    current: Option<NewSegment>,
+    complete: Vec<SegmentReplacement>,
     now_ms: i64,
 }
 
-struct NewSegment<E: Env> {
+struct NewSegment {
     base: Offset,
-    files: CleanedSegment<E>,
+    files: CleanedSegment,
     deriver: SegmentDeriver,
     unwritten: FilteredBatches,
 }
 
-impl<E: Env> Log<E> {
+impl Log {
     /// Begins to copy the segments with `offsets`, of which `producers` precede the first. `None`
     /// unless they are closed, and below the recovery point.
     pub(crate) fn begin_recopy(
@@ -56,7 +55,7 @@ impl<E: Env> Log<E> {
         offsets: Range<Offset>,
         producers: ProducerStates,
         now_ms: i64,
-    ) -> Option<Recopy<E>> {
+    ) -> Option<Recopy> {
         let (base, first_end) = self.segment_of(offsets.start);
         let is_ready = offsets.start.max(self.start()) < first_end.min(offsets.end)
             && self.segments.is_base(offsets.end)
@@ -92,7 +91,7 @@ impl<E: Env> Log<E> {
     }
 }
 
-impl<E: Env> Recopy<E> {
+impl Recopy {
     /// The offsets to ask the source for. `None` if the copy is complete.
     pub fn missing(&self) -> Option<Range<Offset>> {
         let from = self.rest.start.max(self.expected.log_start);
@@ -133,7 +132,7 @@ impl<E: Env> Recopy<E> {
     }
 
     /// The new segments, oldest first. The caller swaps all of them in, or discards them.
-    pub fn finish(&mut self) -> Vec<SegmentReplacement<E>> {
+    pub fn finish(&mut self) -> Vec<SegmentReplacement> {
         assert!(self.rest.is_empty(), "a part of a copy could bring deleted records back");
         std::mem::take(&mut self.complete)
     }
@@ -144,7 +143,7 @@ impl<E: Env> Recopy<E> {
         SegmentReplacement::discard_all(&self.complete).await.map_err(WriteError::Failed)
     }
 
-    fn current(&mut self) -> &mut NewSegment<E> {
+    fn current(&mut self) -> &mut NewSegment {
         self.current.as_mut().expect("a segment was begun")
     }
 
@@ -174,7 +173,7 @@ impl<E: Env> Recopy<E> {
     }
 }
 
-impl<E: Env> NewSegment<E> {
+impl NewSegment {
     fn has_room_for(&self, batch: &Batch, bytes_max: u64) -> bool {
         let size = self.deriver.size();
         let is_near = i32::try_from(batch.last_offset().0 - self.base.0).is_ok();

@@ -13,8 +13,10 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use ottla_base::env::Env;
 use ottla_base::env::disk::Disk;
-use ottla_base::env::{Env, FileOf};
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::erased::disk::DynFile;
 use ottla_base::types::Offset;
 
 use crate::log::deleted_files;
@@ -27,24 +29,24 @@ use crate::log::write_error::WriteError;
 
 /// A cleaned segment whose files are durable, and end in `.cleaned`.
 #[must_use = "it takes the place of others, or is discarded"]
-pub struct SegmentReplacement<E: Env> {
-    env: E,
+pub struct SegmentReplacement {
+    env: DynEnv,
     dir: Arc<Path>,
     /// The segments that it replaces, oldest first.
     old: Vec<Offset>,
     /// One for each of `old`. A copy that needs more segments than the log has lacks some.
-    holds: Vec<Option<Hold<FileOf<E>>>>,
+    holds: Vec<Option<Hold<DynFile>>>,
     segment: ClosedSegment,
 }
 
-impl<E: Env> SegmentReplacement<E> {
+impl SegmentReplacement {
     pub(super) fn new(
-        env: E,
+        env: DynEnv,
         dir: Arc<Path>,
         old: Vec<Offset>,
-        holds: Vec<Option<Hold<FileOf<E>>>>,
+        holds: Vec<Option<Hold<DynFile>>>,
         segment: ClosedSegment,
-    ) -> SegmentReplacement<E> {
+    ) -> SegmentReplacement {
         assert_eq!(old.first(), Some(&segment.base), "it begins where the first one did");
         assert_eq!(holds.len(), old.len(), "each old segment is retired for its readers");
         SegmentReplacement { env, dir, old, holds, segment }
@@ -75,7 +77,7 @@ impl<E: Env> SegmentReplacement<E> {
 
     /// Step 1 for several segments, oldest first, of which a start must find all or none. It
     /// ignores all `.swap` files behind a `.cleaned` one, so the rename of the oldest decides.
-    pub(crate) async fn prepare_all(all: &[SegmentReplacement<E>]) -> Result<(), WriteError> {
+    pub(crate) async fn prepare_all(all: &[SegmentReplacement]) -> Result<(), WriteError> {
         for segment in all.iter().rev() {
             if let Err(error) = segment.rename_to_swap() {
                 SegmentReplacement::discard_all(all).await.map_err(WriteError::Failed)?;
@@ -87,7 +89,7 @@ impl<E: Env> SegmentReplacement<E> {
     }
 
     /// The oldest goes last, because its `.cleaned` files make a start ignore the others.
-    pub(crate) async fn discard_all(all: &[SegmentReplacement<E>]) -> io::Result<()> {
+    pub(crate) async fn discard_all(all: &[SegmentReplacement]) -> io::Result<()> {
         for segment in all.iter().rev() {
             segment.discard().await?;
         }

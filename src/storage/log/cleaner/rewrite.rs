@@ -23,25 +23,25 @@ const WRITE_BYTES: usize = 1 << 20;
 const UNFINISHED: &str = "a finished rewrite is not used again";
 
 #[must_use = "it is finished or discarded"]
-pub(crate) struct SegmentRewrite<E: Env> {
-    old: SegmentVerifier<E>,
+pub(crate) struct SegmentRewrite {
+    old: SegmentVerifier,
     /// Of the old segment, or the present time if that is unknown.
     largest_timestamp_ms: i64,
     snapshots: Vec<Offset>,
-    new: Option<CleanedSegment<E>>,
+    new: Option<CleanedSegment>,
     unwritten: FilteredBatches,
     /// The holes that were filled, and the abort markers that came with their batches.
     filled: Vec<Hole>,
     filled_aborts: Vec<Offset>,
 }
 
-impl<E: Env> Log<E> {
+impl Log {
     /// Rolls first if the segment at `base` is active. `None` if that has to wait.
     pub(crate) fn begin_rewrite(
         &mut self,
         base: Offset,
         now_ms: i64,
-    ) -> Result<Option<SegmentRewrite<E>>, CleanError> {
+    ) -> Result<Option<SegmentRewrite>, CleanError> {
         assert!(self.segments.is_base(base), "only what is there is rewritten");
         let is_active = base == self.segments.active().base();
         let awaits_flush = self.is_truncation_pending() || (is_active && self.wants_flush());
@@ -76,7 +76,7 @@ impl<E: Env> Log<E> {
     }
 }
 
-impl<E: Env> SegmentRewrite<E> {
+impl SegmentRewrite {
     /// Copies the intact batches up to the next hole. `None` at the end of the segment.
     pub async fn next_hole(&mut self) -> Result<Option<Hole>, CleanError> {
         loop {
@@ -128,7 +128,7 @@ impl<E: Env> SegmentRewrite<E> {
     }
 
     /// Completes and syncs the files.
-    pub async fn finish(&mut self) -> Result<SegmentReplacement<E>, CleanError> {
+    pub async fn finish(&mut self) -> Result<SegmentReplacement, CleanError> {
         self.unwritten.has_rewritten = true;
         self.write().await?;
 

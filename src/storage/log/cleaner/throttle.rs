@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
+use ottla_base::env::erased::DynEnv;
 use ottla_base::types::Instant;
 
 use crate::log::cleaner::CleanError;
@@ -13,20 +14,20 @@ use crate::log::cleaner::CleanError;
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// Counts the bytes of reads and writes, and pauses when they are above a limit per second on average.
-pub struct Throttle<E: Env> {
-    env: E,
+pub struct Throttle {
+    env: DynEnv,
     bytes_per_second: f64,
     begun: Instant,
     bytes: u64,
     is_wanted: Arc<dyn Fn() -> bool + Send + Sync>,
 }
 
-impl<E: Env> Throttle<E> {
+impl Throttle {
     pub fn new(
-        env: &E,
+        env: &DynEnv,
         bytes_per_second: f64,
         is_wanted: Arc<dyn Fn() -> bool + Send + Sync>,
-    ) -> Throttle<E> {
+    ) -> Throttle {
         let (env, begun) = (env.clone(), env.clock().now());
         Throttle { env, bytes_per_second, begun, bytes: 0, is_wanted }
     }
@@ -62,11 +63,11 @@ mod tests {
         let real = TokioEnv::new(tokio::runtime::Handle::current());
         let env = MemoryEnv::new(real);
         let begun = env.clock().now();
-        let mut throttle = Throttle::new(&env, 1e6, Arc::new(|| true));
+        let mut throttle = Throttle::new(&env.erased(), 1e6, Arc::new(|| true));
         throttle.on_bytes(1000).await.unwrap();
         throttle.on_bytes(4000).await.unwrap();
         assert!(env.clock().now().since(begun) >= Duration::from_millis(5));
-        let mut unwanted = Throttle::new(&env, 1.0, Arc::new(|| false));
+        let mut unwanted = Throttle::new(&env.erased(), 1.0, Arc::new(|| false));
         assert!(matches!(unwanted.on_bytes(1 << 40).await, Err(CleanError::Interrupted)));
     }
 }

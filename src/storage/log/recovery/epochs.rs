@@ -3,7 +3,6 @@
 
 use std::io;
 
-use ottla_base::env::Env;
 use ottla_base::types::Offset;
 
 use super::facts::{Known, LogFiles};
@@ -37,8 +36,8 @@ pub struct Bases<'a> {
     pub with_records: &'a [Offset],
 }
 
-pub async fn read<E: Env>(
-    place: &Place<'_, E>,
+pub async fn read(
+    place: &Place<'_>,
     known: &Known,
     files: &LogFiles,
     recorded: &LogChecksums,
@@ -72,8 +71,8 @@ pub async fn read<E: Env>(
     Ok(found)
 }
 
-async fn compare<E: Env>(
-    place: &Place<'_, E>,
+async fn compare(
+    place: &Place<'_>,
     known: &Known,
     mut comparison: Comparison,
     bases: &[Offset],
@@ -96,8 +95,8 @@ async fn compare<E: Env>(
 }
 
 /// The epochs of the batches that begin below `end`.
-async fn of_batches<E: Env>(
-    place: &Place<'_, E>,
+async fn of_batches(
+    place: &Place<'_>,
     known: &Known,
     bases: &[Offset],
     end: Offset,

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::path::Path;
 
+use ottla_base::env::Env;
 use ottla_base::env::disk::{Disk, File, Open};
-use ottla_base::env::{Env, FileOf};
+use ottla_base::env::erased::disk::DynFile;
 use ottla_base::types::Offset;
 use tracing::{error, info, warn};
 
@@ -32,10 +33,10 @@ pub struct Outcome<F> {
     pub in_memory: UnwrittenIndexes,
 }
 
-struct Executor<'a, E: Env> {
-    place: &'a Place<'a, E>,
+struct Executor<'a> {
+    place: &'a Place<'a>,
     known: &'a Known,
-    outcome: Outcome<FileOf<E>>,
+    outcome: Outcome<DynFile>,
 }
 
 impl<F> Default for Outcome<F> {
@@ -44,11 +45,11 @@ impl<F> Default for Outcome<F> {
     }
 }
 
-pub async fn execute<E: Env>(
-    place: &Place<'_, E>,
+pub async fn execute(
+    place: &Place<'_>,
     known: &Known,
     steps: &[Step],
-) -> io::Result<Outcome<FileOf<E>>> {
+) -> io::Result<Outcome<DynFile>> {
     let mut executor = Executor { place, known, outcome: Outcome::default() };
     for step in steps {
         executor.step(step).await.map_err(|error| super::in_file(step.subject(), error))?;
@@ -56,7 +57,7 @@ pub async fn execute<E: Env>(
     Ok(executor.outcome)
 }
 
-impl<E: Env> Executor<'_, E> {
+impl Executor<'_> {
     async fn step(&mut self, step: &Step) -> io::Result<()> {
         let place = self.place;
         let disk = place.env.disk();

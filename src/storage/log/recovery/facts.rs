@@ -6,7 +6,7 @@ use std::fmt;
 use ottla_base::types::{LeaderEpoch, Offset, TopicId};
 use ottla_protocol::records::batch::{BatchError, BatchHeader};
 
-use super::{CheckpointState, KnownState};
+use super::CheckpointState;
 use crate::log::LogConfig;
 use crate::log::index::SegmentIndex;
 
@@ -39,8 +39,8 @@ pub enum Syncer {
     Owner,
 }
 
-/// All that is known of a log before its directory is listed. `CheckpointState` and `KnownState`
-/// explain the fields that they also have.
+/// All that is known of a log before its directory is listed. `CheckpointState` explains the fields
+/// that it also has.
 #[derive(Clone, Copy, Debug)]
 pub struct Known {
     pub topic_id: TopicId,
@@ -55,7 +55,6 @@ pub struct Known {
     pub cleaned_end: Option<Offset>,
     /// Offsets may be missing between batches.
     pub has_gaps: bool,
-    pub trusts_base_offsets: bool,
     pub epoch_max: LeaderEpoch,
 }
 
@@ -118,7 +117,7 @@ pub struct Damage {
 }
 
 impl Known {
-    pub fn new(topic_id: TopicId, config: &LogConfig, state: KnownState) -> Known {
+    pub fn new(topic_id: TopicId, config: &LogConfig, state: CheckpointState) -> Known {
         let CheckpointState {
             clean_shutdown,
             recovery_point,
@@ -128,22 +127,23 @@ impl Known {
             cleaned_end,
             epoch_max,
             synced_by_owner,
-        } = state.checkpoints;
+            synced_end,
+            is_from_kafka,
+        } = state;
 
         Known {
             topic_id,
             stop: if clean_shutdown { LastStop::Clean } else { LastStop::Crash },
-            writer: if state.is_from_kafka { Writer::Kafka } else { Writer::Ottla },
+            writer: if is_from_kafka { Writer::Kafka } else { Writer::Ottla },
             syncer: if synced_by_owner { Syncer::Owner } else { Syncer::Log },
             recovery_point,
             durable_end,
-            synced_end: state.synced_end,
+            synced_end,
             log_start,
             // Kafka never starts a log above its high watermark, but writes the two at other times.
-            is_start_uncommitted: is_start_uncommitted && !state.is_from_kafka,
+            is_start_uncommitted: is_start_uncommitted && !is_from_kafka,
             cleaned_end,
             has_gaps: cleaned_end.is_some() || config.cleanup_compact,
-            trusts_base_offsets: state.trusts_base_offsets,
             epoch_max: epoch_max.unwrap_or(LeaderEpoch(i32::MAX)),
         }
     }

@@ -3,8 +3,10 @@
 use std::io::{self, IoSlice};
 use std::path::Path;
 
+use ottla_base::env::Env;
 use ottla_base::env::disk::{Disk, File, Open};
-use ottla_base::env::{Env, FileOf};
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::erased::disk::DynFile;
 use ottla_base::types::Offset;
 
 use crate::log::atomic_write::write_atomically;
@@ -21,12 +23,12 @@ pub struct LongerIndex<F> {
 
 /// Writes the pending entries. The files are overwritten first and truncated afterwards, so that
 /// this also works on a full disk if the old files were as large.
-pub fn extend<E: Env>(
-    env: &E,
+pub fn extend(
+    env: &DynEnv,
     dir: &Path,
     base: Offset,
     index: &SegmentIndex,
-) -> io::Result<[FileOf<E>; 2]> {
+) -> io::Result<[DynFile; 2]> {
     let write = |kind: FileKind, at: u64, entries: &[u8]| {
         let file = env.disk().open(&segment_path(dir, base, kind), Open::OrCreate)?;
         file.write_at(at, &[IoSlice::new(entries)])?;
@@ -42,8 +44,8 @@ pub fn extend<E: Env>(
 
 /// Writes both files durably. Later starts trust them if both exist. After an interruption one of
 /// them is missing or unchanged, and both are rebuilt.
-pub async fn replace<E: Env>(
-    env: &E,
+pub async fn replace(
+    env: &DynEnv,
     dir: &Path,
     base: Offset,
     index: &SegmentIndex,
@@ -61,12 +63,12 @@ pub async fn replace<E: Env>(
 }
 
 /// Opens the files that have more entries than `index` counts as written.
-pub fn open_longer<E: Env>(
-    env: &E,
+pub fn open_longer(
+    env: &DynEnv,
     dir: &Path,
     base: Offset,
     index: &SegmentIndex,
-) -> io::Result<Vec<LongerIndex<FileOf<E>>>> {
+) -> io::Result<Vec<LongerIndex<DynFile>>> {
     let pending = index.pending();
     let kept = [(FileKind::Index, pending.offsets_at), (FileKind::TimeIndex, pending.times_at)];
 

@@ -7,8 +7,10 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
+use ottla_base::env::Env;
 use ottla_base::env::disk::{Disk, File, Open};
-use ottla_base::env::{Env, FileOf};
+use ottla_base::env::erased::DynEnv;
+use ottla_base::env::erased::disk::DynFile;
 use ottla_base::types::{LeaderEpoch, Offset};
 use ottla_protocol::records::batch::BatchHeader;
 
@@ -39,8 +41,8 @@ struct Entry {
 const SEGMENT_BYTES_MAX: u64 = i32::MAX as u64;
 
 /// Loads a segment after a clean shutdown: reads only its end, up to `limit`.
-pub async fn load_tail<E: Env>(
-    env: &E,
+pub async fn load_tail(
+    env: &DynEnv,
     dir: &Path,
     base: Offset,
     files: SegmentFiles,
@@ -50,7 +52,7 @@ pub async fn load_tail<E: Env>(
     let log = env.disk().open(&segment_path(dir, base, FileKind::Log), Open::Existing)?;
     let file_bytes = log.len()?;
     let below = limit.map(|limit| Offset(limit.0 - 1));
-    let mut entry = entry::<E>(env, dir, base, files, below, &log, false).await?;
+    let mut entry = entry(env, dir, base, files, below, &log, false).await?;
     let (at, valid_bytes) = (entry.position, file_bytes.min(SEGMENT_BYTES_MAX));
     let mut scanner = BatchScanner::new(log.clone(), at, valid_bytes);
     let first_timestamp_ms = first_timestamp(&log, file_bytes).await?;
@@ -90,8 +92,8 @@ pub async fn load_tail<E: Env>(
 
 /// Verifies the checksums of a segment, beginning with the last index entry before the recovery point.
 /// `next` is the base of the following segment.
-pub(super) async fn scan_segment<E: Env>(
-    place: &Place<'_, E>,
+pub(super) async fn scan_segment(
+    place: &Place<'_>,
     known: &Known,
     base: Offset,
     files: SegmentFiles,
@@ -102,7 +104,7 @@ pub(super) async fn scan_segment<E: Env>(
     let log = env.disk().open(&segment_path(dir, base, FileKind::Log), Open::Existing)?;
     let file_bytes = log.len()?;
     let below = Some(Offset(known.recovery_point.0 - 1));
-    let mut entry = entry::<E>(env, dir, base, files, below, &log, true).await?;
+    let mut entry = entry(env, dir, base, files, below, &log, true).await?;
 
     let mut segment = LoadedSegment {
         file_bytes,
@@ -228,13 +230,13 @@ impl Entry {
 /// The last index entry at or below `below` that matches the log, or the beginning of the segment. Without
 /// `below` all entries are trusted, as after a clean stop. With `rebuild` the index is rebuilt after the
 /// entry.
-async fn entry<E: Env>(
-    env: &E,
+async fn entry(
+    env: &DynEnv,
     dir: &Path,
     base: Offset,
     files: SegmentFiles,
     below: Option<Offset>,
-    log: &FileOf<E>,
+    log: &DynFile,
     rebuild: bool,
 ) -> io::Result<Entry> {
     if !files.has_indexes() || below.is_some_and(|below| below < base) {

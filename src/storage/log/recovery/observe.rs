@@ -28,20 +28,20 @@ use crate::log::{old_format, partition_metadata};
 /// The largest text file in the directory of a log.
 const TEXT_BYTES_MAX: u32 = 16 << 20;
 
-pub fn names<E: Env>(place: &Place<'_, E>) -> io::Result<Names> {
+pub fn names(place: &Place<'_>) -> io::Result<Names> {
     let entries = place.env.disk().list(place.dir)?.into_iter();
     Ok(Names::new(entries.filter(|entry| !entry.is_dir).map(|entry| entry.name)))
 }
 
 /// `None` if a crash has interrupted the creation of the log, or if it is from a time before topics
 /// had ids.
-pub async fn topic_id<E: Env>(place: &Place<'_, E>) -> io::Result<Option<TopicId>> {
+pub async fn topic_id(place: &Place<'_>) -> io::Result<Option<TopicId>> {
     let text = text(place, FileName::topic_id()).await?;
     Ok(text.as_deref().and_then(partition_metadata::parse))
 }
 
 /// A corrupt file counts as none.
-pub async fn checksums<E: Env>(place: &Place<'_, E>, files: &LogFiles) -> io::Result<LogChecksums> {
+pub async fn checksums(place: &Place<'_>, files: &LogFiles) -> io::Result<LogChecksums> {
     if !files.has_checksums {
         return Ok(LogChecksums::default());
     }
@@ -51,7 +51,7 @@ pub async fn checksums<E: Env>(place: &Place<'_, E>, files: &LogFiles) -> io::Re
 }
 
 /// `None` if the file does not exist, or is not text.
-pub async fn text<E: Env>(place: &Place<'_, E>, file: FileName) -> io::Result<Option<String>> {
+pub async fn text(place: &Place<'_>, file: FileName) -> io::Result<Option<String>> {
     match place.env.disk().read(&place.path(&file), TEXT_BYTES_MAX).await {
         Ok(bytes) => Ok(String::from_utf8(bytes.into()).ok()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -60,7 +60,7 @@ pub async fn text<E: Env>(place: &Place<'_, E>, file: FileName) -> io::Result<Op
 }
 
 /// Finds the end of the records that are ready to replace the segment at `base`.
-pub async fn swap<E: Env>(place: &Place<'_, E>, base: Offset) -> io::Result<Swap> {
+pub async fn swap(place: &Place<'_>, base: Offset) -> io::Result<Swap> {
     let file = FileName::OfSegment { stage: Stage::Swap, base, kind: FileKind::Log };
     let records = place.open(&file)?;
     let file_bytes = records.len()?;
@@ -80,8 +80,8 @@ pub async fn swap<E: Env>(place: &Place<'_, E>, base: Offset) -> io::Result<Swap
     Ok(Swap { base, evidence: Evidence { file, end, position: scanner.at(), file_bytes, flaw } })
 }
 
-pub async fn tail<E: Env>(
-    place: &Place<'_, E>,
+pub async fn tail(
+    place: &Place<'_>,
     base: Offset,
     files: SegmentFiles,
     limit: Option<Offset>,
@@ -91,8 +91,8 @@ pub async fn tail<E: Env>(
 }
 
 /// Verifies the segments at `bases`, up to the first break. `epochs` learns those of their batches.
-pub async fn scan<E: Env>(
-    place: &Place<'_, E>,
+pub async fn scan(
+    place: &Place<'_>,
     known: &Known,
     files: &LogFiles,
     bases: &[Offset],
@@ -118,18 +118,14 @@ pub async fn scan<E: Env>(
     Ok(scan)
 }
 
-async fn is_followed_by_old_format<E: Env>(place: &Place<'_, E>, last: &LoadedSegment) -> bool {
+async fn is_followed_by_old_format(place: &Place<'_>, last: &LoadedSegment) -> bool {
     // A sector that cannot be read is damage, on which the other facts decide.
     let path = place.path(&FileName::records(last.base));
     last.flaw.is_some()
         && old_format::is_at(place.env.disk(), &path, last.size).await.unwrap_or(false)
 }
 
-pub async fn behind<E: Env>(
-    place: &Place<'_, E>,
-    known: &Known,
-    scan: &Scan,
-) -> io::Result<Behind> {
+pub async fn behind(place: &Place<'_>, known: &Known, scan: &Scan) -> io::Result<Behind> {
     let last = scan.last();
     let bases = [&[last.base], &scan.unreached[..]].concat();
 
@@ -139,8 +135,8 @@ pub async fn behind<E: Env>(
 }
 
 /// `next` is the base of the following segment.
-pub async fn closed_segment<E: Env>(
-    place: &Place<'_, E>,
+pub async fn closed_segment(
+    place: &Place<'_>,
     known: &Known,
     need: Need,
     base: Offset,
@@ -159,10 +155,7 @@ pub async fn closed_segment<E: Env>(
 
 /// Derives the offset index and the time index of a closed segment. The third index needs the
 /// producers, so `txn_indexes` derives that one later.
-pub async fn whole_segment<E: Env>(
-    place: &Place<'_, E>,
-    base: Offset,
-) -> io::Result<LoadedSegment> {
+pub async fn whole_segment(place: &Place<'_>, base: Offset) -> io::Result<LoadedSegment> {
     let records = place.open(&FileName::records(base))?;
     let file_bytes = records.len()?;
     let interval_bytes = place.config.index_interval_bytes;

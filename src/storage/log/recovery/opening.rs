@@ -3,8 +3,9 @@
 use std::io;
 use std::sync::Arc;
 
+use ottla_base::env::Env;
 use ottla_base::env::disk::Disk;
-use ottla_base::env::{Env, FileOf};
+use ottla_base::env::erased::disk::DynFile;
 use ottla_base::types::{Offset, TopicId};
 
 use super::cut::Reason;
@@ -32,8 +33,8 @@ use crate::log::segments::Segments;
 use crate::log::txn_index::TxnChecksum;
 use crate::log::{Log, producer_snapshot};
 
-pub struct Opening<'a, E: Env> {
-    place: Place<'a, E>,
+pub struct Opening<'a> {
+    place: Place<'a>,
     known: Known,
     now_ms: i64,
     mode: Mode,
@@ -103,8 +104,8 @@ impl From<ReadError> for Failure {
     }
 }
 
-impl<'a, E: Env> Opening<'a, E> {
-    pub fn new(place: Place<'a, E>, known: Known, now_ms: i64, mode: Mode) -> Opening<'a, E> {
+impl<'a> Opening<'a> {
+    pub fn new(place: Place<'a>, known: Known, now_ms: i64, mode: Mode) -> Opening<'a> {
         Opening {
             place,
             known,
@@ -116,7 +117,7 @@ impl<'a, E: Env> Opening<'a, E> {
         }
     }
 
-    pub async fn open(&mut self) -> Result<Log<E>, Failure> {
+    pub async fn open(&mut self) -> Result<Log, Failure> {
         let names = match observe::names(&self.place) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return self.create().await,
             listed => listed?,
@@ -154,12 +155,12 @@ impl<'a, E: Env> Opening<'a, E> {
     }
 
     /// Creates an empty log in the place of whatever the directory has.
-    pub async fn replace(&mut self) -> Result<Log<E>, Failure> {
+    pub async fn replace(&mut self) -> Result<Log, Failure> {
         let files = self.settle_names(observe::names(&self.place)?).await?;
         self.begin_empty(&plan::start::on_request(&self.known, &files)).await
     }
 
-    async fn carry_out(&mut self, steps: &[Step]) -> Result<Outcome<FileOf<E>>, Failure> {
+    async fn carry_out(&mut self, steps: &[Step]) -> Result<Outcome<DynFile>, Failure> {
         if self.mode != Mode::Execute {
             let describe = |step: &Step| DescribedStep {
                 text: step.to_string(),
@@ -195,13 +196,13 @@ impl<'a, E: Env> Opening<'a, E> {
         }
     }
 
-    async fn create(&mut self) -> Result<Log<E>, Failure> {
+    async fn create(&mut self) -> Result<Log, Failure> {
         let steps = plan::start::without_segments(&self.known).map_err(Failure::Damaged)?;
         self.begin_empty(&steps).await
     }
 
     /// The first flush of the log makes its directory durable.
-    async fn begin_empty(&mut self, steps: &[Step]) -> Result<Log<E>, Failure> {
+    async fn begin_empty(&mut self, steps: &[Step]) -> Result<Log, Failure> {
         self.carry_out(steps).await?;
 
         let start = self.known.log_start;
@@ -241,7 +242,7 @@ impl<'a, E: Env> Opening<'a, E> {
         &mut self,
         files: &mut LogFiles,
         recorded: &LogChecksums,
-    ) -> Result<(SettledEnd<FileOf<E>>, FoundEpochs), Failure> {
+    ) -> Result<(SettledEnd<DynFile>, FoundEpochs), Failure> {
         let all = Vec::from_iter(files.segments.keys().copied());
         let (&newest, closed) = all.split_last().expect("a log without segments is created");
         let is_newest_empty = self.records_bytes(newest)? == 0;
@@ -284,7 +285,7 @@ impl<'a, E: Env> Opening<'a, E> {
         files: &mut LogFiles,
         all: &[Offset],
         epochs: &mut LeaderEpochs,
-    ) -> Result<SettledEnd<FileOf<E>>, Failure> {
+    ) -> Result<SettledEnd<DynFile>, Failure> {
         let bases = &all[plan::end::unscanned_count(&self.known, all)..];
         self.carry_out(&plan::end::before_scan(&self.known, bases)).await?;
 
@@ -331,7 +332,7 @@ impl<'a, E: Env> Opening<'a, E> {
         &self,
         mut last: LoadedSegment,
         steps: &[Step],
-        outcome: &Outcome<FileOf<E>>,
+        outcome: &Outcome<DynFile>,
     ) -> LoadedSegment {
         if self.has_written_indexes(last.base, steps, outcome) {
             last.index.on_written();
@@ -344,7 +345,7 @@ impl<'a, E: Env> Opening<'a, E> {
         &self,
         base: Offset,
         steps: &[Step],
-        outcome: &Outcome<FileOf<E>>,
+        outcome: &Outcome<DynFile>,
     ) -> bool {
         self.mode != Mode::Preview
             && steps.iter().any(|step| step.writes_indexes_of(base))
@@ -354,7 +355,7 @@ impl<'a, E: Env> Opening<'a, E> {
     /// Takes one closed segment at a time, because the indexes of all may not fit into memory.
     async fn settle_indexes(
         &mut self,
-        segments: &mut Segments<E>,
+        segments: &mut Segments,
         files: &LogFiles,
         unread_end: Offset,
         late_steps: &[Step],
@@ -411,9 +412,9 @@ impl<'a, E: Env> Opening<'a, E> {
         files: &LogFiles,
         recorded: &LogChecksums,
         start: Offset,
-        SettledEnd { last, reading, index_files, .. }: SettledEnd<FileOf<E>>,
+        SettledEnd { last, reading, index_files, .. }: SettledEnd<DynFile>,
         FoundEpochs { mut epochs, file: epoch_file }: FoundEpochs,
-    ) -> Result<Log<E>, Failure> {
+    ) -> Result<Log, Failure> {
         let end = last.end;
         let mut segments = self.segments(files, recorded, last);
         let extent = Extent { first_base: segments.first_base(), end, reading };
@@ -473,12 +474,7 @@ impl<'a, E: Env> Opening<'a, E> {
         })
     }
 
-    fn segments(
-        &self,
-        files: &LogFiles,
-        recorded: &LogChecksums,
-        last: LoadedSegment,
-    ) -> Segments<E> {
+    fn segments(&self, files: &LogFiles, recorded: &LogChecksums, last: LoadedSegment) -> Segments {
         let found = |&base: &Offset| ClosedSegment {
             expected_timestamp_ms: recorded.largest_timestamps.get(&base.0).copied(),
             found_bytes: self.records_bytes(base).ok(),
@@ -494,7 +490,7 @@ impl<'a, E: Env> Opening<'a, E> {
     /// Takes one roll at a time, because the snapshots of all may not fit into memory.
     async fn settle_producers(
         &mut self,
-        segments: &Segments<E>,
+        segments: &Segments,
         snapshots: &[Offset],
         range: &ReplayRange,
     ) -> Result<RestoredProducers, Failure> {
@@ -516,7 +512,7 @@ impl<'a, E: Env> Opening<'a, E> {
 
     async fn settle_txn_indexes(
         &mut self,
-        segments: &mut Segments<E>,
+        segments: &mut Segments,
         files: &LogFiles,
         recorded: &LogChecksums,
         restored: &RestoredProducers,

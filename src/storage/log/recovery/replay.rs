@@ -4,8 +4,9 @@
 use std::io;
 use std::ops::Range;
 
+use ottla_base::env::Env;
 use ottla_base::env::disk::{Disk, File, Open};
-use ottla_base::env::{Env, FileOf};
+use ottla_base::env::erased::disk::DynFile;
 use ottla_base::types::{Offset, ProducerId};
 use ottla_protocol::records::batch::BatchHeader;
 use tracing::warn;
@@ -47,8 +48,8 @@ pub struct RestoredProducers {
 }
 
 /// Reads the batches after a snapshot, one segment at a time.
-pub(super) struct Replay<'a, E: Env> {
-    view: &'a LogView<E>,
+pub(super) struct Replay<'a> {
+    view: &'a LogView,
     span: &'a ReplayRange,
     /// The offset of the next batch to read.
     from: Offset,
@@ -57,8 +58,8 @@ pub(super) struct Replay<'a, E: Env> {
 
 /// The producers as they were at `end`, for a log in use. `snapshots` are in ascending order. An
 /// invalid one is removed, because the log forgets it, and no truncation would remove it any more.
-pub async fn producers_at<E: Env>(
-    view: &LogView<E>,
+pub async fn producers_at(
+    view: &LogView,
     snapshots: &[Offset],
     end: Offset,
 ) -> Result<RestoredProducers, ReadError> {
@@ -70,8 +71,8 @@ pub async fn producers_at<E: Env>(
 }
 
 /// As `producers_at`, but all files stay.
-pub(super) async fn read_producers<E: Env>(
-    view: &LogView<E>,
+pub(super) async fn read_producers(
+    view: &LogView,
     snapshots: &[Offset],
     end: Offset,
 ) -> Result<RestoredProducers, ReadError> {
@@ -85,10 +86,7 @@ pub(super) async fn read_producers<E: Env>(
 }
 
 /// Reads the newest valid one of `snapshots`.
-async fn newest_snapshot<E: Env>(
-    view: &LogView<E>,
-    snapshots: &[Offset],
-) -> io::Result<RestoredProducers> {
+async fn newest_snapshot(view: &LogView, snapshots: &[Offset]) -> io::Result<RestoredProducers> {
     let mut restored = RestoredProducers {
         producers: ProducerStates::default(),
         snapshots: snapshots.to_vec(),
@@ -135,13 +133,13 @@ async fn newest_snapshot<E: Env>(
     Ok(restored)
 }
 
-impl<'a, E: Env> Replay<'a, E> {
+impl<'a> Replay<'a> {
     /// `snapshots` are in ascending order, and not after the end of the range.
     pub async fn begin(
-        view: &'a LogView<E>,
+        view: &'a LogView,
         snapshots: &[Offset],
         span: &'a ReplayRange,
-    ) -> io::Result<Replay<'a, E>> {
+    ) -> io::Result<Replay<'a>> {
         let mut restored = newest_snapshot(view, snapshots).await?;
         let first = view.segment(0).base;
         let newest = restored.snapshots.last().copied().unwrap_or(Offset(0));
@@ -235,7 +233,7 @@ impl<'a, E: Env> Replay<'a, E> {
 
     async fn marker(
         &mut self,
-        scanner: &mut BatchScanner<FileOf<E>>,
+        scanner: &mut BatchScanner<DynFile>,
         header: &BatchHeader,
     ) -> io::Result<()> {
         let bytes_max = MARKER_BYTES_MAX as u32;

@@ -16,7 +16,7 @@ use super::facts::Flaw;
 use crate::log::scan::{CHECKED_AT, CHUNK_BYTES_MAX};
 
 /// Fails unless the file shows the same as at the first look.
-pub async fn confirm<E: Env>(place: &Place<'_, E>, evidence: &Evidence) -> io::Result<()> {
+pub async fn confirm(place: &Place<'_>, evidence: &Evidence) -> io::Result<()> {
     let file = place.open(&evidence.file)?;
     let file_bytes = place.env.disk().len(&place.path(&evidence.file))?;
     let header = file.read_plainly(evidence.position, HEADER_BYTES as u32).await?;

@@ -21,7 +21,7 @@ use ottla_testkit::memory::{Call, MemoryDisk, MemoryEnv, settle};
 use self::script::{DIR, Script};
 use super::facts::Known;
 use super::opening::{Failure, Mode, Opening};
-use super::{KnownState, OpenError, Place, RecoveredLog, explain};
+use super::{LogLocation, OpenError, RecoveredLog, explain};
 use crate::log::Log;
 use crate::log::segment::{FileKind, parse_name};
 use crate::log::write_error::is_too_many_open_files;
@@ -44,7 +44,7 @@ struct Case {
 struct Run {
     steps: Vec<String>,
     /// `None` if a preview has ended before the log.
-    opened: Option<Result<RecoveredLog<MemoryEnv>, OpenError>>,
+    opened: Option<Result<RecoveredLog, OpenError>>,
 }
 
 fn path_of(subject: &str) -> PathBuf {
@@ -67,8 +67,8 @@ fn env_with(disk: MemoryDisk) -> MemoryEnv {
 async fn run(script: &Script, disk: &MemoryDisk, mode: Mode) -> Run {
     let dir = Path::new(DIR);
     let config = Arc::new(script.config.clone());
-    let known = Known::new(script.topic_id, &config, script.state);
-    let place = Place { env: env_with(disk.clone()), dir, config: &config };
+    let known = LogFacts::new(script.topic_id, &config, script.state);
+    let place = LogLocation { env: env_with(disk.clone()).erased(), dir, config: &config };
 
     let mut opening = Opening::new(place, known, 0, mode);
     let result = if script.is_replaced { opening.replace().await } else { opening.open().await };
@@ -125,7 +125,7 @@ fn changed_files(before: &MemoryDisk, after: &MemoryDisk) -> String {
     changes
 }
 
-async fn describe_log(recovered: &RecoveredLog<MemoryEnv>, text: &mut String) {
+async fn describe_log(recovered: &RecoveredLog, text: &mut String) {
     let RecoveredLog { log, report, corrupt_segments } = recovered;
     let offsets = |all: &[Offset]| Vec::from_iter(all.iter().map(|offset| offset.0));
     let bases = offsets(&Vec::from_iter(log.segments.bases()));
@@ -168,7 +168,7 @@ async fn describe_log(recovered: &RecoveredLog<MemoryEnv>, text: &mut String) {
 }
 
 /// The markers of the aborted transactions. A rebuilt index may name later first offsets.
-async fn aborted_txns(log: &Log<MemoryEnv>) -> Vec<String> {
+async fn aborted_txns(log: &Log) -> Vec<String> {
     match log.aborted_txns(log.start(), log.end()).await {
         Ok(all) => Vec::from_iter(all.iter().map(|txn| txn.last.to_string())),
         Err(error) => vec![error.to_string()],
@@ -241,7 +241,9 @@ async fn a_preview_names_the_damage_that_the_opening_would_report() {
         let script = Script::parse(text);
         let env = env_with(script.disk());
         let config = Arc::new(script.config.clone());
-        Log::preview(env, Path::new(DIR), script.topic_id, config, script.state).await.damage
+        Log::preview(env.erased(), Path::new(DIR), script.topic_id, config, script.state)
+            .await
+            .damage
     };
 
     assert!(damage_in("synced end 4; segment 0: 0..2 2..4").await.is_empty());
@@ -306,8 +308,8 @@ async fn a_crash_or_a_failure_at_each_call_of_each_script_costs_no_record() {
         };
 
         // Without the mark of a clean stop, only the checkpoints say what was durable.
-        let KnownState { checkpoints, synced_end, .. } = script.state;
-        let durable_end = checkpoints.durable_end.max(synced_end);
+        let checkpoints = script.state;
+        let durable_end = checkpoints.durable_end.max(checkpoints.synced_end);
         let needed = |disk: &MemoryDisk| {
             let mut batches = intact_batches(disk);
             batches.retain(|(end, _)| !checkpoints.clean_shutdown || *end <= durable_end);
@@ -317,7 +319,7 @@ async fn a_crash_or_a_failure_at_each_call_of_each_script_costs_no_record() {
 
         // A start removes the mark of a clean stop before it changes a log.
         let mut again = script.clone();
-        again.state.checkpoints.clean_shutdown = false;
+        again.state.clean_shutdown = false;
         again.state.is_from_kafka &= !checkpoints.clean_shutdown;
 
         // Only a killed Kafka may leave a whole log that ends before its recovery point.
@@ -396,7 +398,7 @@ async fn a_new_log_with_a_later_start_is_durable_at_once() {
     let config = Arc::new(script.config.clone());
 
     let env = env_with(disk.clone());
-    Log::recover(env.clone(), Path::new(DIR), script.topic_id, config, script.state, 0)
+    Log::open(env.erased(), Path::new(DIR), script.topic_id, config, script.state, 0)
         .await
         .unwrap();
 

@@ -18,8 +18,8 @@ use crate::log::read::{LogView, ReadError, SegmentView, ignore_unreadable};
 use crate::log::segment::FileKind;
 use crate::log::txn_index::TxnChecksum;
 
-pub struct TxnIndexReader<'a, E: Env> {
-    view: &'a LogView<E>,
+pub struct TxnIndexReader<'a> {
+    view: &'a LogView,
     snapshots: &'a [Offset],
     index_interval_bytes: u32,
     has_gaps: bool,
@@ -29,12 +29,12 @@ pub struct TxnIndexReader<'a, E: Env> {
 }
 
 /// Whether the file has as many bytes as `recorded` covers.
-pub fn has_length_of<E: Env>(place: &Place<'_, E>, base: Offset, recorded: TxnChecksum) -> bool {
+pub fn has_length_of(place: &Place<'_>, base: Offset, recorded: TxnChecksum) -> bool {
     let path = place.path(&FileName::live(base, FileKind::TxnIndex));
     place.env.disk().len(&path).is_ok_and(|len| len == u64::from(recorded.bytes()))
 }
 
-pub async fn stored<E: Env>(place: &Place<'_, E>, segment: &Segment) -> io::Result<Stored> {
+pub async fn stored(place: &Place<'_>, segment: &Segment) -> io::Result<Stored> {
     if !segment.files.txn_index {
         return Ok(Stored::Missing);
     }
@@ -44,13 +44,13 @@ pub async fn stored<E: Env>(place: &Place<'_, E>, segment: &Segment) -> io::Resu
     Ok(bytes.map_or(Stored::Unreadable, Stored::Contents))
 }
 
-impl<'a, E: Env> TxnIndexReader<'a, E> {
+impl<'a> TxnIndexReader<'a> {
     pub fn new(
-        place: &Place<'_, E>,
+        place: &Place<'_>,
         known: &Known,
-        view: &'a LogView<E>,
+        view: &'a LogView,
         snapshots: &'a [Offset],
-    ) -> TxnIndexReader<'a, E> {
+    ) -> TxnIndexReader<'a> {
         TxnIndexReader {
             view,
             snapshots,

@@ -99,7 +99,8 @@ fn segments_roll_by_size_by_time_and_before_an_index_is_full() {
         assert!(matches!(large, Err(AppendError::BatchTooLarge { segment_bytes: 2000, .. })));
 
         let config = LogConfig { segment_bytes: 1 << 20, ..small() };
-        let (mut log, _) = open(&memory(), &config, unclean(Offset(0))).await.unwrap();
+        let env = memory();
+        let (mut log, _) = open(&env, &config, unclean(Offset(0))).await.unwrap();
         append(&mut log, &batch(1, 200, 0));
         sync(&mut log).await;
         while log.segment_count() == 1 {
@@ -107,7 +108,7 @@ fn segments_roll_by_size_by_time_and_before_an_index_is_full() {
             append(&mut log, &next);
         }
         let closed = segment_path(Path::new(DIR), Offset(0), FileKind::TimeIndex);
-        let bytes = log.env().disk().contents(&closed).unwrap().len();
+        let bytes = env.disk().contents(&closed).unwrap().len();
         assert_eq!(bytes, 32 * 12, "a time index rolls one entry early, room for the closing one");
     });
 }
@@ -147,7 +148,7 @@ fn epochs_never_go_back_along_a_log() {
         let led = log.append_as_leader(&batch(1, 100, 0), LeaderEpoch(3), AppendOrigin::Client, 0);
         assert!(matches!(led, Err(AppendError::StaleEpoch(it)) if it == older));
         let of = |epoch, at| batch(1, 100, 0).at_offset(Offset(at), LeaderEpoch(epoch));
-        let follow = |log: &mut Log<_>, batches: &[Batch]| {
+        let follow = |log: &mut Log, batches: &[Batch]| {
             log.append_as_follower(batches, LeaderEpoch(6), 0).unwrap_err()
         };
         assert!(matches!(follow(&mut log, &[of(3, 1)]), AppendError::StaleEpoch(_)));
@@ -228,7 +229,7 @@ fn reads_near_the_end_need_neither_index_nor_file() {
         for n in 0..5 {
             append(&mut log, &batch(3, 100, n));
         }
-        let memory_knows = |log: &Log<MemoryEnv>, from, limit, bytes_max| {
+        let memory_knows = |log: &Log, from, limit, bytes_max| {
             let wanted = ReadRequest {
                 from,
                 limit,
@@ -273,7 +274,7 @@ fn a_first_batch_comes_whole_or_not_at_all() {
 
 #[test]
 fn an_idle_log_is_small() {
-    let bytes = size_of::<Log<TokioEnv>>();
+    let bytes = size_of::<Log>();
     assert!(bytes <= 700, "{bytes} bytes, and a broker has 100,000 of them");
 }
 
@@ -327,7 +328,7 @@ fn a_producer_expires_by_the_time_since_its_append_also_across_restarts() {
         let (env, config) = (memory(), LogConfig { producer_id_expiration_ms: 100, ..small() });
         let start = async |known, now_ms| {
             let config = Arc::new(config.clone());
-            Log::open(env.clone(), Path::new(DIR), ID, config, known, now_ms).await.unwrap().0
+            Log::open(env.erased(), Path::new(DIR), ID, config, known, now_ms).await.unwrap().log
         };
         let old = numbered(Some((1, 0)), 1, 10, 0);
 

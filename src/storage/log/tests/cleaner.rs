@@ -63,7 +63,7 @@ fn marker(producer: i64, commits: bool) -> Batch {
 
 /// A log, and what was written to it.
 struct Written {
-    log: Log<MemoryEnv>,
+    log: Log,
     /// By offset, with the producer of a transaction that is not over.
     records: BTreeMap<i64, (Pair, Option<i64>)>,
 }
@@ -121,7 +121,7 @@ impl Written {
         latest.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()
     }
 
-    async fn check(&self, log: &Log<MemoryEnv>) {
+    async fn check(&self, log: &Log) {
         assert_eq!(log.end(), self.log.end());
         for from in log.start().0..=log.end().0 {
             assert_eq!(latest(log, Offset(from)).await, self.expected(from), "from {from}");
@@ -130,7 +130,7 @@ impl Written {
 }
 
 /// Reads as a read_committed consumer does.
-async fn latest(log: &Log<MemoryEnv>, from: Offset) -> BTreeMap<u8, u8> {
+async fn latest(log: &Log, from: Offset) -> BTreeMap<u8, u8> {
     let (mut next, limit) = (from, log.last_stable_offset(log.end()));
     let mut latest = BTreeMap::new();
     while next < limit {
@@ -169,10 +169,7 @@ async fn latest(log: &Log<MemoryEnv>, from: Offset) -> BTreeMap<u8, u8> {
     latest.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()
 }
 
-async fn begin_cleaning(
-    log: &mut Log<MemoryEnv>,
-    now_ms: i64,
-) -> Result<Option<LogCleaning<MemoryEnv>>, CleanError> {
+async fn begin_cleaning(log: &mut Log, now_ms: i64) -> Result<Option<LogCleaning>, CleanError> {
     if let Some(measuring) = log.begin_measure() {
         let measured = measuring.execute().await?;
         assert!(log.on_measured(measured).is_empty());
@@ -187,7 +184,7 @@ async fn begin_cleaning(
     Ok(Some(cleaning))
 }
 
-async fn clean(log: &mut Log<MemoryEnv>, now_ms: i64) -> Result<(), CleanError> {
+async fn clean(log: &mut Log, now_ms: i64) -> Result<(), CleanError> {
     let Some(mut cleaning) = begin_cleaning(log, now_ms).await? else { return Ok(()) };
     while let Some(segment) = cleaning.next_segment().await? {
         assert!(log.can_replace(&cleaning, &segment));
@@ -203,7 +200,7 @@ async fn clean(log: &mut Log<MemoryEnv>, now_ms: i64) -> Result<(), CleanError> 
 }
 
 /// The checkpoint entries of a broker that cleans this log.
-fn known(log: &Log<MemoryEnv>) -> CheckpointState {
+fn known(log: &Log) -> CheckpointState {
     let cleaned_end = Some(log.cleaned_end().unwrap_or(log.start()));
     CheckpointState { cleaned_end, ..unclean(log.recovery_point()) }
 }
@@ -228,7 +225,7 @@ fn a_cleaned_log_is_smaller_and_says_the_same() {
         assert!(!left.iter().any(is_leftover), "{left:?}");
         let (again, _) = open(&env, &compacted(), known(&written.log)).await.unwrap();
         written.check(&again).await;
-        let last = |log: &Log<MemoryEnv>| -> Vec<_> {
+        let last = |log: &Log| -> Vec<_> {
             let producers = log.producers().iter();
             producers
                 .map(|(id, it)| (id, it.last().copied(), it.current_txn_first_offset()))
@@ -569,7 +566,7 @@ fn a_crash_after_a_truncation_to_the_cleaned_batches_keeps_their_producers() {
 }
 
 /// Replaces all closed segments of `log` by the batches of `source`.
-async fn recopy(log: &mut Log<MemoryEnv>, source: &Log<MemoryEnv>) {
+async fn recopy(log: &mut Log, source: &Log) {
     let mut copy = log.begin_recopy(log.start()..log.end(), Default::default(), 0).unwrap();
     while let Some(missing) = copy.missing() {
         let mut verifier = source.verifier(missing.start).unwrap();

@@ -368,7 +368,7 @@ fn a_log_of_another_topic_is_refused() {
         let other = TopicId([1; 16]);
         let known = unclean(Offset(0));
         let config = Arc::new(small());
-        let opened = Log::open(env, Path::new(DIR), other, config, known, 0).await;
+        let opened = Log::open(env.erased(), Path::new(DIR), other, config, known, 0).await;
         assert!(matches!(opened, Err(OpenError::TopicIdMismatch { found: ID, .. })));
     });
 }
@@ -469,7 +469,7 @@ fn a_full_disk_refuses_the_end_of_a_transaction_until_there_is_room() {
         let (mut log, _) = open(&env, &small(), unclean(Offset(0))).await.unwrap();
         append(&mut log, &in_transaction(1, None));
         let abort = in_transaction(1, Some(ControlType::Abort));
-        let end = |log: &mut Log<MemoryEnv>| {
+        let end = |log: &mut Log| {
             log.append_as_leader(&abort, LeaderEpoch(0), AppendOrigin::Coordinator, 0)
         };
         let index = segment_path(Path::new(DIR), Offset(0), FileKind::TxnIndex);
@@ -583,11 +583,11 @@ async fn survives(steps: Vec<Step>, seed: u64) {
 /// Checks that the remaining log is a prefix of the written records, and has all synced ones.
 async fn lose_power(
     env: &mut MemoryEnv,
-    log: Log<MemoryEnv>,
+    log: Log,
     published: Offset,
     unsynced_truncation: Option<Vec<Batch>>,
     draw: &mut impl FnMut(u32) -> u32,
-) -> Log<MemoryEnv> {
+) -> Log {
     let (durable, mut before) = (log.durable_end(), all(&log).await);
     if let Some(longer) = unsynced_truncation {
         assert!(longer.starts_with(&before));
@@ -621,7 +621,7 @@ proptest! {
     }
 }
 
-fn abort_transaction(log: &mut Log<MemoryEnv>, producer: i64) {
+fn abort_transaction(log: &mut Log, producer: i64) {
     append(log, &in_transaction(producer, None));
     let abort = in_transaction(producer, Some(ControlType::Abort));
     log.append_as_leader(&abort, LeaderEpoch(0), AppendOrigin::Coordinator, 0).unwrap();
@@ -750,8 +750,9 @@ fn a_start_forgets_no_producer_that_wrote_after_the_snapshot() {
         sync(&mut log).await;
         checkpoint(&mut log).await;
 
-        let later = Log::open(env, Path::new(DIR), ID, Arc::new(config), unclean(log.end()), 100);
-        let (mut log, _) = later.await.unwrap();
+        let later =
+            Log::open(env.erased(), Path::new(DIR), ID, Arc::new(config), unclean(log.end()), 100);
+        let mut log = later.await.unwrap().log;
         assert!(log.producers().get(ProducerId(2)).is_none());
         assert!(!log.producers().is_new(ProducerId(2)) && log.producers().is_new(ProducerId(3)));
         append(&mut log, &numbered(Some((1, 1)), 1, 10, 0));

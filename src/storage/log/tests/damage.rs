@@ -8,7 +8,7 @@ use super::*;
 use crate::log::checksums::CHECKSUMS_FILE;
 use crate::log::epochs::LeaderEpochs;
 use crate::log::read::ReadError;
-use crate::log::recovery::{KnownState, RecoveredLog};
+use crate::log::recovery::RecoveredLog;
 use crate::log::retention::SegmentSummary;
 use crate::log::segment::{FileKind, deleted_segment_path, segment_path};
 use crate::log::txn_index::AbortedTxn;
@@ -92,14 +92,17 @@ impl Stored {
         bytes[at] ^= 1;
     }
 
-    async fn open(&self, clean_shutdown: bool) -> Log<MemoryEnv> {
-        let env = memory();
+    async fn open(&self, clean_shutdown: bool) -> Log {
+        self.open_in(&memory(), clean_shutdown).await
+    }
+
+    async fn open_in(&self, env: &MemoryEnv, clean_shutdown: bool) -> Log {
         self.files.iter().for_each(|(path, bytes)| env.disk().put(path, bytes.clone()));
-        open(&env, &small(), CheckpointState { clean_shutdown, ..self.known }).await.unwrap().0
+        open(env, &small(), CheckpointState { clean_shutdown, ..self.known }).await.unwrap().0
     }
 }
 
-async fn answers(mut log: Log<MemoryEnv>) -> Answers {
+async fn answers(mut log: Log) -> Answers {
     let mut by_time = Vec::new();
     for nth in 0..TRANSACTIONS {
         let found = log.timestamp_lookup().at_or_after(timestamp_ms(nth), log.end()).await;
@@ -247,8 +250,9 @@ fn a_file_of_epochs_that_begins_too_late_is_rebuilt() {
 #[test]
 fn a_check_restores_the_indexes_of_a_log_in_use() {
     run(async {
-        let mut log = Stored::new().await.open(true).await;
-        let disk = log.env().disk().clone();
+        let env = memory();
+        let mut log = Stored::new().await.open_in(&env, true).await;
+        let disk = env.disk();
         let base = log.segment_of(Offset(0)).1;
 
         for kind in [FileKind::Index, FileKind::TimeIndex, FileKind::TxnIndex] {
@@ -298,14 +302,11 @@ fn a_missing_segment_passes_neither_for_retention_nor_for_compaction() {
 }
 
 /// Opens the log after a crash that came before its first checkpoint.
-async fn recover(
-    stored: &Stored,
-    synced_end: Offset,
-) -> Result<RecoveredLog<MemoryEnv>, OpenError> {
+async fn recover(stored: &Stored, synced_end: Offset) -> Result<RecoveredLog, OpenError> {
     let env = memory();
     stored.files.iter().for_each(|(path, bytes)| env.disk().put(path, bytes.clone()));
-    let known = KnownState { synced_end, ..KnownState::default() };
-    Log::recover(env, Path::new(DIR), ID, Arc::new(small()), known, 0).await
+    let known = CheckpointState { synced_end, ..CheckpointState::default() };
+    Log::open(env.erased(), Path::new(DIR), ID, Arc::new(small()), known, 0).await
 }
 
 #[test]
@@ -359,7 +360,10 @@ fn the_old_files_of_a_compaction_do_not_explain_a_missing_segment() {
 }
 
 /// Opens a compacted log of five records. The last batch was written at offset 4.
-async fn recover_with_last_batch_at(base: i64, known: KnownState) -> Result<Offset, OpenError> {
+async fn recover_with_last_batch_at(
+    base: i64,
+    known: CheckpointState,
+) -> Result<Offset, OpenError> {
     let env = memory();
     let config = LogConfig { cleanup_compact: true, ..small() };
     let (mut log, _) = open(&env, &config, unclean(Offset(0))).await.unwrap();
@@ -373,14 +377,13 @@ async fn recover_with_last_batch_at(base: i64, known: KnownState) -> Result<Offs
     bytes[first.size_bytes() as usize..][..8].copy_from_slice(&base.to_be_bytes());
     env.disk().put(&path, bytes);
 
-    Ok(Log::recover(env, Path::new(DIR), ID, Arc::new(config), known, 0).await?.log.end())
+    Ok(Log::open(env.erased(), Path::new(DIR), ID, Arc::new(config), known, 0).await?.log.end())
 }
 
 #[test]
 fn a_flipped_base_offset_of_the_last_batch_is_noticed_after_a_clean_shutdown() {
     run(async {
-        let checkpoints = CheckpointState { clean_shutdown: true, ..unclean(Offset(5)) };
-        let known = KnownState { checkpoints, ..KnownState::default() };
+        let known = CheckpointState { clean_shutdown: true, ..unclean(Offset(5)) };
 
         for base in [5, 1028] {
             let opened = recover_with_last_batch_at(base, known).await;
@@ -393,7 +396,7 @@ fn a_flipped_base_offset_of_the_last_batch_is_noticed_after_a_clean_shutdown() {
 fn a_real_gap_before_the_last_batch_does_not_pass_for_a_flipped_bit() {
     run(async {
         for point in [Offset(0), Offset(5)] {
-            let known = KnownState { checkpoints: unclean(point), ..KnownState::default() };
+            let known = unclean(point);
             assert_eq!(recover_with_last_batch_at(6, known).await.unwrap(), Offset(7));
         }
     });
@@ -404,13 +407,14 @@ fn an_unreadable_first_snapshot_is_not_given_up() {
     run(async {
         let mut stored = Stored::new().await;
         stored.files.retain(|(path, _)| !path.to_str().unwrap().contains("00000."));
-        let log = stored.open(false).await;
+        let env = memory();
+        let log = stored.open_in(&env, false).await;
 
         let snapshot = segment_path(Path::new(DIR), log.first_base(), FileKind::Snapshot);
-        log.env().disk().add_bad_sector(&snapshot, 0..1);
+        env.disk().add_bad_sector(&snapshot, 0..1);
 
         assert!(log.producers_at(log.first_base()).await.is_err());
-        assert!(log.env().disk().contents(&snapshot).is_some());
+        assert!(env.disk().contents(&snapshot).is_some());
     });
 }
 

@@ -13,7 +13,7 @@ fn path(base: i64, kind: FileKind) -> std::path::PathBuf {
 }
 
 /// Segments at 0, 2 and 4, of two batches each. A record's timestamp is its offset plus 10.
-async fn three_segments(env: &MemoryEnv, config: &LogConfig) -> Log<MemoryEnv> {
+async fn three_segments(env: &MemoryEnv, config: &LogConfig) -> Log {
     let (mut log, _) = open(env, config, unclean(Offset(0))).await.unwrap();
     for offset in 0..6 {
         append(&mut log, &batch(1, 800, offset + 10));
@@ -254,14 +254,16 @@ fn a_checkpoint_of_many_logs_renames_no_file_that_is_not_durable() {
         let (env, config) = (memory(), Arc::new(small()));
         let mut checkpoints = vec![];
         for dir in ["/data/t-0", "/data/t-1", "/data/t-2"].map(Path::new) {
-            let opened = Log::open(env.clone(), dir, ID, config.clone(), unclean(Offset(0)), 0);
-            let (mut log, _) = opened.await.unwrap();
+            let opened = Log::open(env.erased(), dir, ID, config.clone(), unclean(Offset(0)), 0);
+            let mut log = opened.await.unwrap().log;
             append_at(&mut log, &batch(1, 10, 0), 3);
             sync(&mut log).await;
             checkpoints.extend(log.begin_checkpoint().unwrap());
         }
         env.disk().record_power_losses(seed);
-        checkpoint::write_checkpoints(&env, Path::new("/data"), &mut checkpoints).await.unwrap();
+        checkpoint::write_checkpoints(&env.erased(), Path::new("/data"), &mut checkpoints)
+            .await
+            .unwrap();
         let epochs = Path::new(DIR).join(checkpoint::LEADER_EPOCH_FILE);
         let whole = env.disk().contents(&epochs).unwrap();
         for lost in env.disk().power_losses() {
@@ -342,13 +344,13 @@ fn a_search_by_time_does_not_pass_over_a_missing_segment() {
 }
 
 /// A log with enough records for its next checkpoint to write a snapshot of the producers.
-async fn with_snapshot_due(env: &MemoryEnv) -> Log<MemoryEnv> {
+async fn with_snapshot_due(env: &MemoryEnv) -> Log {
     let (mut log, _) = open(env, &LogConfig::default(), unclean(Offset(0))).await.unwrap();
     append_megabytes(&mut log).await;
     log
 }
 
-async fn append_megabytes(log: &mut Log<MemoryEnv>) {
+async fn append_megabytes(log: &mut Log) {
     for _ in 0..5 {
         let sequence = log.end().0 as i32;
         append(log, &numbered(Some((1, sequence)), 1, 1 << 20, 0));
@@ -475,7 +477,7 @@ fn a_log_that_was_partly_emptied_is_not_opened() {
         let second = path(2, FileKind::Log);
         let records = env.disk().contents(&second).unwrap();
         for _ in 0..2 {
-            crate::log::deleted_files::empty_log(&env, Path::new(DIR)).await.unwrap();
+            crate::log::deleted_files::empty_log(&env.erased(), Path::new(DIR)).await.unwrap();
             assert_eq!(env.disk().list(Path::new(DIR)).unwrap().len(), 2, "topic id and mark");
         }
         let lost = env.with_disk(env.disk().after_power_loss(|_| 0));
@@ -491,7 +493,9 @@ fn a_deleted_log_loses_only_the_files_whose_space_is_wanted() {
         let known = close(three_segments(&env, &small()).await).await;
         let first_len = env.disk().len(&path(0, FileKind::Log)).unwrap();
 
-        let freed = crate::log::deleted_files::free_space_of_log(&env, Path::new(DIR), first_len);
+        let erased = env.erased();
+        let freed =
+            crate::log::deleted_files::free_space_of_log(&erased, Path::new(DIR), first_len);
         assert!(freed.await.unwrap() >= first_len);
         assert!(env.disk().contents(&path(2, FileKind::Log)).is_some());
         assert!(matches!(open(&env, &small(), known).await, Err(OpenError::Deleted { .. })));

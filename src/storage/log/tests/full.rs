@@ -14,18 +14,15 @@ use crate::log::segment::{FileKind, segment_path};
 use crate::log::txn_marker::TxnMarker;
 use crate::log::write_error::{WriteError, is_out_of_resources};
 
-async fn try_checkpoint(log: &mut Log<MemoryEnv>) -> Result<(), WriteError> {
+async fn try_checkpoint(log: &mut Log) -> Result<(), WriteError> {
     let begun = log.begin_checkpoint();
     try_to(log, begun).await
 }
 
 /// Carries it out, or gives it back to the log when there is no room.
-async fn try_to(
-    log: &mut Log<MemoryEnv>,
-    begun: io::Result<Option<LogCheckpoint<MemoryEnv>>>,
-) -> Result<(), WriteError> {
+async fn try_to(log: &mut Log, begun: io::Result<Option<LogCheckpoint>>) -> Result<(), WriteError> {
     let begun = begun.map_err(WriteError::of_write)?;
-    let mut begun: Vec<LogCheckpoint<MemoryEnv>> = begun.into_iter().collect();
+    let mut begun: Vec<LogCheckpoint> = begun.into_iter().collect();
     let env = log.env().clone();
     match checkpoint::write_checkpoints(&env, Path::new("/data"), &mut begun).await {
         Ok(done) => {
@@ -141,7 +138,7 @@ async fn insist<T, F: Future<Output = io::Result<T>>>(mut attempt: impl FnMut() 
 
 const TRIES_MAX: usize = 100;
 
-fn try_append(log: &mut Log<MemoryEnv>, n: i64) -> io::Result<()> {
+fn try_append(log: &mut Log, n: i64) -> io::Result<()> {
     let batch = numbered(Some((1, n as i32)), 1, 250, n);
     match log.append_as_leader(&batch, LeaderEpoch(n as i32 / 9), AppendOrigin::Client, 0) {
         Ok(_) => Ok(()),
@@ -150,10 +147,7 @@ fn try_append(log: &mut Log<MemoryEnv>, n: i64) -> io::Result<()> {
     }
 }
 
-async fn insist_on(
-    log: &mut Log<MemoryEnv>,
-    mut change: impl FnMut(&mut Log<MemoryEnv>) -> io::Result<()>,
-) {
+async fn insist_on(log: &mut Log, mut change: impl FnMut(&mut Log) -> io::Result<()>) {
     for _ in 0..TRIES_MAX {
         match change(log) {
             Ok(()) => return,
@@ -165,7 +159,7 @@ async fn insist_on(
     panic!("there is room, and it is not found");
 }
 
-async fn offsets(log: &Log<MemoryEnv>) -> Vec<Offset> {
+async fn offsets(log: &Log) -> Vec<Offset> {
     all(log).await.iter().map(|batch| batch.last_offset()).collect()
 }
 
@@ -270,10 +264,10 @@ fn a_cut_to_the_metadata_snapshot_is_durable_after_a_failed_sync_and_a_restart()
         let (env, config) = (memory(), Arc::new(small()));
         let open = async |env: MemoryEnv, snapshot| {
             let known = unclean(Offset(snapshot));
-            Log::open(env, Path::new(DIR), TopicId::METADATA, config.clone(), known, 0)
+            Log::open(env.erased(), Path::new(DIR), TopicId::METADATA, config.clone(), known, 0)
                 .await
                 .unwrap()
-                .0
+                .log
         };
         let mut log = open(env.clone(), 0).await;
         (0..3).for_each(|n| _ = append(&mut log, &batch(1, 10, n)));

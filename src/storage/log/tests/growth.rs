@@ -67,7 +67,7 @@ fn path(base: Offset, kind: FileKind) -> std::path::PathBuf {
     segment_path(Path::new(DIR), base, kind)
 }
 
-fn append_transaction(log: &mut Log<MemoryEnv>, id: i64, sequence: i32) {
+fn append_transaction(log: &mut Log, id: i64, sequence: i32) {
     let id = ProducerId(id);
     let producer = Some(build::Producer { id, epoch: 0, base_sequence: sequence });
     let options = BatchOptions { producer, transactional: true, ..BatchOptions::default() };
@@ -76,7 +76,7 @@ fn append_transaction(log: &mut Log<MemoryEnv>, id: i64, sequence: i32) {
     append(log, &data.build_batch());
 }
 
-fn abort(log: &mut Log<MemoryEnv>, id: i64) {
+fn abort(log: &mut Log, id: i64) {
     let producer = ProducerIdAndEpoch { id: ProducerId(id), epoch: 0 };
     let marker = TxnMarker {
         producer,
@@ -88,7 +88,7 @@ fn abort(log: &mut Log<MemoryEnv>, id: i64) {
     log.append_marker(&marker, LeaderEpoch(0), log.end().0 + 1).unwrap();
 }
 
-fn fill_segment(log: &mut Log<MemoryEnv>, size: Size, scale: i64) {
+fn fill_segment(log: &mut Log, size: Size, scale: i64) {
     let base = log.end().0;
     match size {
         Size::Bytes | Size::OldKafkaBytes => {
@@ -155,7 +155,7 @@ impl Stored {
         self.env.disk().put(&path, index);
     }
 
-    async fn open(&self) -> Log<MemoryEnv> {
+    async fn open(&self) -> Log {
         open(&self.env, &config(), self.known).await.unwrap().0
     }
 
@@ -177,12 +177,12 @@ impl Meter {
     }
 }
 
-async fn measure(log: &mut Log<MemoryEnv>) {
+async fn measure(log: &mut Log) {
     let measured = log.begin_measure().unwrap().execute().await.unwrap();
     assert!(log.on_measured(measured).is_empty());
 }
 
-fn request(log: &Log<MemoryEnv>, from: Offset) -> ReadRequest {
+fn request(log: &Log, from: Offset) -> ReadRequest {
     ReadRequest {
         from,
         limit: log.end(),

@@ -55,7 +55,7 @@ impl Model {
     }
 
     /// The last batch of each producer is known, whatever happened in between.
-    fn check_producers(&self, log: &Log<MemoryEnv>) {
+    fn check_producers(&self, log: &Log) {
         let mut expected = ProducerStates::default();
         self.batches.iter().for_each(|batch| expected.on_data_batch(batch));
         for (id, producer) in expected.iter() {
@@ -147,7 +147,7 @@ async fn behaves(steps: Vec<Step>, cold: bool) {
 }
 
 /// Whether there was something to cut.
-async fn truncate(log: &mut Log<MemoryEnv>, model: &mut Model, n: u8) -> bool {
+async fn truncate(log: &mut Log, model: &mut Model, n: u8) -> bool {
     let to = model.pick(n);
     let Some(truncation) = log.begin_truncate(to).unwrap() else { return false };
     let cut = truncation.resolve().await.unwrap();
@@ -162,7 +162,7 @@ async fn truncate(log: &mut Log<MemoryEnv>, model: &mut Model, n: u8) -> bool {
     true
 }
 
-async fn retain(log: &mut Log<MemoryEnv>, model: &mut Model, bytes: u64) {
+async fn retain(log: &mut Log, model: &mut Model, bytes: u64) {
     if let Some(measuring) = log.begin_measure() {
         let measured = measuring.execute().await.unwrap();
         log.on_measured(measured);

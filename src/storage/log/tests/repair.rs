@@ -15,7 +15,7 @@ fn first_segment() -> PathBuf {
 }
 
 /// Eight batches of two records each, in two leader epochs.
-async fn written(env: &MemoryEnv, config: &LogConfig) -> (Log<MemoryEnv>, Vec<Batch>) {
+async fn written(env: &MemoryEnv, config: &LogConfig) -> (Log, Vec<Batch>) {
     let (mut log, _) = open(env, config, unclean(Offset(0))).await.unwrap();
     for number in 0..8 {
         append_at(&mut log, &batch(2, 10, number), if number < 4 { 1 } else { 3 });
@@ -34,7 +34,7 @@ fn flip(env: &MemoryEnv, position: u64, bit: u8) {
 }
 
 /// The first offset and the end of each hole. Everything else must be one of the `intact` batches.
-async fn holes(log: &Log<MemoryEnv>, intact: &[Batch]) -> Vec<(i64, i64)> {
+async fn holes(log: &Log, intact: &[Batch]) -> Vec<(i64, i64)> {
     let mut verifier = log.verifier(Offset(0)).unwrap();
     let mut holes = Vec::new();
     while let Some(piece) = verifier.next_piece().await.unwrap() {
@@ -47,7 +47,7 @@ async fn holes(log: &Log<MemoryEnv>, intact: &[Batch]) -> Vec<(i64, i64)> {
 }
 
 /// Fills the holes for which `copies` has batches, and keeps the others.
-async fn repair(log: &mut Log<MemoryEnv>, copies: &[Batch]) {
+async fn repair(log: &mut Log, copies: &[Batch]) {
     let within = |offsets: Range<Offset>| {
         Vec::from_iter(copies.iter().filter(|copy| offsets.contains(&copy.base_offset())).cloned())
     };

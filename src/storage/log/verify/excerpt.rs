@@ -3,14 +3,14 @@
 use std::io;
 use std::ops::Range;
 
-use ottla_base::env::{Branches, Env};
+use ottla_base::env::Branches;
 use ottla_base::limits::bound::Bound;
 use ottla_base::types::Offset;
 
 use super::{Piece, SegmentVerifier};
 use crate::log::patch::Excerpt;
 
-impl<E: Env> SegmentVerifier<E> {
+impl SegmentVerifier {
     /// The first intact batches of `offsets`, up to a hole or to the end of the segment. `on_hole`
     /// is called for each hole that the read meets, also for one before `offsets`.
     pub async fn read_excerpt(

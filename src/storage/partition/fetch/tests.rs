@@ -49,7 +49,7 @@ impl Hosted {
         let path = directory.join("t-0");
         let opened =
             Log::open(env.erased(), &path, id, Arc::default(), Default::default(), 0).await;
-        let log = opened.unwrap().0;
+        let log = opened.unwrap().log;
         let flusher = Flusher::start(&env.erased(), directory, DirectoryId([1; 16]));
         let mut config = TopicConfig::default();
         config.cleanup_policy.compact = true;
@@ -317,7 +317,7 @@ async fn delete_closed_segments(partition: &Partition) {
     deletion.remove_files().await;
 }
 
-fn plan_from(partition: &Partition, from: Offset) -> ReadPlan<DynEnv> {
+fn plan_from(partition: &Partition, from: Offset) -> ReadPlan {
     let log = &partition.lock().log;
     let request = ReadRequest {
         from,

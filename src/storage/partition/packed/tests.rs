@@ -26,8 +26,10 @@ async fn hosted(leader: i32, isr: &[i32]) -> Hosted {
     let (directory, id) = (Path::new(DIRECTORY), TopicId([1; 16]));
     env.disk().put(&directory.join("meta.properties"), Vec::new());
     let path = directory.join("t-0");
-    let log =
-        Log::open(env.erased(), &path, id, Arc::default(), Default::default(), 0).await.unwrap().0;
+    let log = Log::open(env.erased(), &path, id, Arc::default(), Default::default(), 0)
+        .await
+        .unwrap()
+        .log;
     let flusher = Flusher::start(&env.erased(), directory, DirectoryId([1; 16]));
     let name = ("t".into(), id, 0);
     let partition =

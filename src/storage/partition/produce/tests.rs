@@ -27,8 +27,7 @@ async fn leader_with_marker_at(start: Offset) -> Arc<Partition> {
     let id = TopicId([1; 16]);
     let path = directory.join("t-0");
     memory.disk().create_dir_all(&path).unwrap();
-    let mut log =
-        Log::create_boxed(env.clone(), &path, id, Arc::default(), start, 0).await.unwrap();
+    let mut log = Log::create_anew(env.clone(), &path, id, Arc::default(), start, 0).await.unwrap();
     log.flush().await.unwrap();
     let flusher = Flusher::start(&env, directory, DirectoryId([1; 16]));
     let node = NodeId(1);

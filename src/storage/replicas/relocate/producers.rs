@@ -8,7 +8,6 @@ use std::io;
 
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
-use ottla_base::env::erased::DynEnv;
 use tracing::warn;
 
 use super::{LogCopy, LogMove, MoveError};
@@ -47,7 +46,7 @@ pub(super) async fn hand_over(moving: &LogMove, copy: &mut LogCopy) -> Result<()
     Ok(stored.map_err(WriteError::into_io)?)
 }
 
-async fn store(log: &mut Log<DynEnv>, producers: ProducerStates) -> Result<(), WriteError> {
+async fn store(log: &mut Log, producers: ProducerStates) -> Result<(), WriteError> {
     let snapshot = producer_snapshot::encode(&producers);
     let file = log.write_producers(&snapshot).map_err(WriteError::of_write)?;
     log.on_producers_written(producers, file);

@@ -47,8 +47,7 @@ pub fn older_leader(known: &Known, batch: &BatchHeader, epochs: &LeaderEpochs) -
 /// offset. Unless what follows the batch does, the log would go on at a wrong offset for good.
 pub fn may_have_flipped_offset(known: &Known, batch: &BatchHeader, expected: Offset) -> bool {
     let first = batch.base_offset();
-    let is_doubtful = !known.trusts_base_offsets
-        && (first.0 ^ expected.0).count_ones() == 1
+    let is_doubtful = (first.0 ^ expected.0).count_ones() == 1
         && first > expected.max(known.log_start)
         && batch.next_offset() > known.recovery_point;
 

@@ -42,8 +42,9 @@ fn cut(reason: Reason, end: i64, segments: &[i64]) -> Cut {
 
 async fn execute_in(script: &Script, step: Step) -> io::Result<()> {
     let config = Arc::new(script.config.clone());
-    let place = Place { env: env_with(script.disk()), dir: Path::new(DIR), config: &config };
-    let known = Known::new(script.topic_id, &config, script.state);
+    let place =
+        LogLocation { env: env_with(script.disk()).erased(), dir: Path::new(DIR), config: &config };
+    let known = LogFacts::new(script.topic_id, &config, script.state);
     execute(&place, &known, &[step]).await.map(drop)
 }
 

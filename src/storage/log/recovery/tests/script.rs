@@ -32,7 +32,7 @@ use crate::log::epochs::LeaderEpochs;
 use crate::log::old_format::tests::old_message;
 use crate::log::partition_metadata::{self, PARTITION_METADATA_FILE};
 use crate::log::producer_state::ProducerStates;
-use crate::log::recovery::KnownState;
+use crate::log::recovery::CheckpointState;
 use crate::log::segment::{FileKind, parse_name};
 use crate::log::txn_index::{self, TxnChecksum};
 use crate::log::{LogConfig, producer_snapshot};
@@ -43,7 +43,7 @@ pub const DIR: &str = "/data/t-0";
 pub struct Script {
     pub topic_id: TopicId,
     pub config: LogConfig,
-    pub state: KnownState,
+    pub state: CheckpointState,
     pub is_replaced: bool,
     is_full: bool,
     /// So many of the first calls that need room find none.
@@ -71,7 +71,7 @@ impl Script {
             topic_id: TopicId([9; 16]),
             // Each batch but the first of a segment has an index entry.
             config: LogConfig { index_interval_bytes: 1, ..LogConfig::default() },
-            state: KnownState::default(),
+            state: CheckpointState::default(),
             is_replaced: false,
             is_full: false,
             shortage: 0,
@@ -98,12 +98,12 @@ impl Script {
     }
 
     fn take(&mut self, words: &[&str]) {
-        let known = &mut self.state.checkpoints;
+        let known = &mut self.state;
         match *words {
             ["clean", "stop"] => known.clean_shutdown = true,
             ["synced", "by", "owner"] => known.synced_by_owner = true,
             ["metadata", "log"] => self.topic_id = TopicId::METADATA,
-            ["from", "kafka"] => self.state.is_from_kafka = true,
+            ["from", "kafka"] => known.is_from_kafka = true,
             ["compacted"] => self.config.cleanup_compact = true,
             ["full", "disk"] => self.is_full = true,
             ["no", "room", "once"] => self.shortage = 1,
@@ -113,11 +113,11 @@ impl Script {
                 known.recovery_point = offset(at);
                 if self.topic_id != TopicId::METADATA {
                     known.durable_end = offset(at);
-                    self.state.synced_end = offset(at);
+                    known.synced_end = offset(at);
                 }
             }
             ["durable", "end", at] => known.durable_end = offset(at),
-            ["synced", "end", at] => self.state.synced_end = offset(at),
+            ["synced", "end", at] => known.synced_end = offset(at),
             ["log", "start", at] => known.log_start = offset(at),
             ["cleaned", "end", at] => known.cleaned_end = Some(offset(at)),
             ["epoch", "max", epoch] => known.epoch_max = Some(LeaderEpoch(epoch.parse().unwrap())),
