@@ -23,7 +23,7 @@ use ottla_base::env::erased::disk::DynFile;
 use ottla_base::env::erased::{Boxed, DynEnv};
 use ottla_base::types::{LeaderEpoch, Offset, TopicId};
 
-use self::facts::{Damage, Known};
+use self::facts::{Damage, LogFacts};
 use self::opening::{Failure, Mode, Opening};
 use self::step::FileName;
 use crate::log::epochs::StaleLeaderEpoch;
@@ -168,8 +168,8 @@ impl Log {
         now_ms: i64,
     ) -> Boxed<'_, Result<RecoveredLog, OpenError>> {
         Box::pin(async move {
-            let known = Known::new(topic_id, &config, state);
-            let place = Place { env, dir, config: &config };
+            let known = LogFacts::new(topic_id, &config, state);
+            let place = LogLocation { env, dir, config: &config };
             let mut opening = Opening::new(place, known, now_ms, Mode::Execute);
 
             let mut log = opening.open().await.map_err(|failure| explain(dir, &known, failure))?;
@@ -192,8 +192,8 @@ impl Log {
         config: Arc<LogConfig>,
         state: CheckpointState,
     ) -> Preview {
-        let known = Known::new(topic_id, &config, state);
-        let place = Place { env, dir, config: &config };
+        let known = LogFacts::new(topic_id, &config, state);
+        let place = LogLocation { env, dir, config: &config };
         let mut opening = Opening::new(place, known, 0, Mode::Preview);
         let opened = opening.open().await;
 
@@ -232,9 +232,9 @@ impl Log {
     ) -> Boxed<'_, Result<Log, OpenError>> {
         Box::pin(async move {
             let state = CheckpointState { log_start: start, ..CheckpointState::default() };
-            let known = Known::new(topic_id, &config, state);
+            let known = LogFacts::new(topic_id, &config, state);
 
-            let place = Place { env, dir, config: &config };
+            let place = LogLocation { env, dir, config: &config };
             let mut opening = Opening::new(place, known, now_ms, Mode::Execute);
             opening.replace().await.map_err(|failure| explain(dir, &known, failure))
         })
@@ -258,13 +258,13 @@ pub(crate) enum PreviewEnding {
 }
 
 /// The directory of the log that is opened.
-struct Place<'a> {
+struct LogLocation<'a> {
     env: DynEnv,
     dir: &'a Path,
     config: &'a Arc<LogConfig>,
 }
 
-impl Place<'_> {
+impl LogLocation<'_> {
     fn path(&self, file: &FileName) -> PathBuf {
         match file {
             &FileName::OfSegment { stage: step::Stage::Live, base, kind } => {
@@ -281,7 +281,7 @@ impl Place<'_> {
 }
 
 /// Adds the directory, and what the checkpoints have promised, to a failure.
-fn explain(dir: &Path, known: &Known, failure: Failure) -> OpenError {
+fn explain(dir: &Path, known: &LogFacts, failure: Failure) -> OpenError {
     let dir = dir.to_owned();
     match failure {
         Failure::Io(error) => OpenError::Io { dir, error },

@@ -9,7 +9,7 @@ use std::fmt;
 use ottla_base::types::Offset;
 use ottla_protocol::records::batch::{BatchError, BatchHeader, HEADER_BYTES};
 
-use super::facts::{Flaw, Known, LoadedSegment};
+use super::facts::{Flaw, LoadedSegment, LogFacts};
 use super::step::{FileName, listed};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,7 +72,7 @@ impl Cut {
     }
 
     /// The rule: what goes was never durable, was deleted or replaced, or is reported as damage.
-    pub fn is_justified(&self, known: &Known) -> bool {
+    pub fn is_justified(&self, known: &LogFacts) -> bool {
         let Some(Evidence { end, ref flaw, .. }) = self.evidence else {
             return self.reason == Reason::Requested;
         };

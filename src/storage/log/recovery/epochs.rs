@@ -5,10 +5,10 @@ use std::io;
 
 use ottla_base::types::Offset;
 
-use super::facts::{Known, LogFiles};
+use super::facts::{LogFacts, LogFiles};
 use super::plan::epochs::{self, Comparison};
 use super::step::FileName;
-use super::{Place, load, observe};
+use super::{LogLocation, load, observe};
 use crate::log::checksums::LogChecksums;
 use crate::log::epochs::LeaderEpochs;
 use crate::log::read::{ReadError, ignore_unreadable};
@@ -37,8 +37,8 @@ pub struct Bases<'a> {
 }
 
 pub async fn read(
-    place: &Place<'_>,
-    known: &Known,
+    place: &LogLocation<'_>,
+    known: &LogFacts,
     files: &LogFiles,
     recorded: &LogChecksums,
     bases: Bases<'_>,
@@ -72,8 +72,8 @@ pub async fn read(
 }
 
 async fn compare(
-    place: &Place<'_>,
-    known: &Known,
+    place: &LogLocation<'_>,
+    known: &LogFacts,
     mut comparison: Comparison,
     bases: &[Offset],
 ) -> io::Result<Option<LeaderEpochs>> {
@@ -96,8 +96,8 @@ async fn compare(
 
 /// The epochs of the batches that begin below `end`.
 async fn of_batches(
-    place: &Place<'_>,
-    known: &Known,
+    place: &LogLocation<'_>,
+    known: &LogFacts,
     bases: &[Offset],
     end: Offset,
 ) -> io::Result<LeaderEpochs> {

@@ -11,9 +11,9 @@ use ottla_base::types::Offset;
 use tracing::{error, info, warn};
 
 use super::cut::{Cut, Evidence, Reason};
-use super::facts::Known;
+use super::facts::LogFacts;
 use super::step::{FileName, Role, Stage, Step};
-use super::{Place, index_files, observe, second_look};
+use super::{LogLocation, index_files, observe, second_look};
 use crate::log::atomic_write::{write_atomically, write_unsynced};
 use crate::log::deleted_files::{self, remove_if_exists, remove_index, remove_segment};
 use crate::log::index::SegmentIndex;
@@ -34,8 +34,8 @@ pub struct Outcome<F> {
 }
 
 struct Executor<'a> {
-    place: &'a Place<'a>,
-    known: &'a Known,
+    place: &'a LogLocation<'a>,
+    known: &'a LogFacts,
     outcome: Outcome<DynFile>,
 }
 
@@ -46,8 +46,8 @@ impl<F> Default for Outcome<F> {
 }
 
 pub async fn execute(
-    place: &Place<'_>,
-    known: &Known,
+    place: &LogLocation<'_>,
+    known: &LogFacts,
     steps: &[Step],
 ) -> io::Result<Outcome<DynFile>> {
     let mut executor = Executor { place, known, outcome: Outcome::default() };
@@ -113,7 +113,7 @@ impl Executor<'_> {
     }
 
     async fn cut(&self, cut: &Cut) -> io::Result<()> {
-        let Place { env, dir, .. } = self.place;
+        let LogLocation { env, dir, .. } = self.place;
         assert!(cut.is_justified(self.known), "{} must not {cut}", dir.display());
         if let Some(evidence) = &cut.evidence {
             second_look::confirm(self.place, evidence).await?;

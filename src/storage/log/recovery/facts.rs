@@ -42,7 +42,7 @@ pub enum Syncer {
 /// All that is known of a log before its directory is listed. `CheckpointState` explains the fields
 /// that it also has.
 #[derive(Clone, Copy, Debug)]
-pub struct Known {
+pub struct LogFacts {
     pub topic_id: TopicId,
     pub stop: LastStop,
     pub writer: Writer,
@@ -116,8 +116,8 @@ pub struct Damage {
     pub what: String,
 }
 
-impl Known {
-    pub fn new(topic_id: TopicId, config: &LogConfig, state: CheckpointState) -> Known {
+impl LogFacts {
+    pub fn new(topic_id: TopicId, config: &LogConfig, state: CheckpointState) -> LogFacts {
         let CheckpointState {
             clean_shutdown,
             recovery_point,
@@ -131,7 +131,7 @@ impl Known {
             is_from_kafka,
         } = state;
 
-        Known {
+        LogFacts {
             topic_id,
             stop: if clean_shutdown { LastStop::Clean } else { LastStop::Crash },
             writer: if is_from_kafka { Writer::Kafka } else { Writer::Ottla },

@@ -14,8 +14,8 @@ use ottla_base::env::erased::disk::DynFile;
 use ottla_base::types::{LeaderEpoch, Offset};
 use ottla_protocol::records::batch::BatchHeader;
 
-use super::Place;
-use super::facts::{Flaw, Known, LoadedSegment, SegmentFiles};
+use super::LogLocation;
+use super::facts::{Flaw, LoadedSegment, LogFacts, SegmentFiles};
 use super::plan::batch::{self, learn_epoch, out_of_place};
 use crate::log::LogConfig;
 use crate::log::epochs::LeaderEpochs;
@@ -93,14 +93,14 @@ pub async fn load_tail(
 /// Verifies the checksums of a segment, beginning with the last index entry before the recovery point.
 /// `next` is the base of the following segment.
 pub(super) async fn scan_segment(
-    place: &Place<'_>,
-    known: &Known,
+    place: &LogLocation<'_>,
+    known: &LogFacts,
     base: Offset,
     files: SegmentFiles,
     next: Option<Offset>,
     epochs: &mut LeaderEpochs,
 ) -> io::Result<LoadedSegment> {
-    let Place { env, dir, config } = place;
+    let LogLocation { env, dir, config } = place;
     let log = env.disk().open(&segment_path(dir, base, FileKind::Log), Open::Existing)?;
     let file_bytes = log.len()?;
     let below = Some(Offset(known.recovery_point.0 - 1));

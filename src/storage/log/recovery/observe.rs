@@ -7,13 +7,13 @@ use ottla_base::env::disk::{Disk, File};
 use ottla_base::types::{Offset, TopicId};
 
 use super::cut::Evidence;
-use super::facts::{Flaw, Known, LoadedSegment, LogFiles, SegmentFiles};
+use super::facts::{Flaw, LoadedSegment, LogFacts, LogFiles, SegmentFiles};
 use super::plan::batch;
 use super::plan::closed::Need;
-use super::plan::end::{self, Behind, Scan};
+use super::plan::end::{self, AfterLastBatch, Scan};
 use super::plan::names::{Names, Swap};
 use super::step::{FileName, Stage};
-use super::{Place, in_file, load};
+use super::{LogLocation, in_file, load};
 use crate::log::checksums::{CHECKSUMS_FILE, LogChecksums};
 use crate::log::derive::SegmentDeriver;
 use crate::log::epochs::LeaderEpochs;
@@ -28,20 +28,20 @@ use crate::log::{old_format, partition_metadata};
 /// The largest text file in the directory of a log.
 const TEXT_BYTES_MAX: u32 = 16 << 20;
 
-pub fn names(place: &Place<'_>) -> io::Result<Names> {
+pub fn names(place: &LogLocation<'_>) -> io::Result<Names> {
     let entries = place.env.disk().list(place.dir)?.into_iter();
     Ok(Names::new(entries.filter(|entry| !entry.is_dir).map(|entry| entry.name)))
 }
 
 /// `None` if a crash has interrupted the creation of the log, or if it is from a time before topics
 /// had ids.
-pub async fn topic_id(place: &Place<'_>) -> io::Result<Option<TopicId>> {
+pub async fn topic_id(place: &LogLocation<'_>) -> io::Result<Option<TopicId>> {
     let text = text(place, FileName::topic_id()).await?;
     Ok(text.as_deref().and_then(partition_metadata::parse))
 }
 
 /// A corrupt file counts as none.
-pub async fn checksums(place: &Place<'_>, files: &LogFiles) -> io::Result<LogChecksums> {
+pub async fn checksums(place: &LogLocation<'_>, files: &LogFiles) -> io::Result<LogChecksums> {
     if !files.has_checksums {
         return Ok(LogChecksums::default());
     }
@@ -51,7 +51,7 @@ pub async fn checksums(place: &Place<'_>, files: &LogFiles) -> io::Result<LogChe
 }
 
 /// `None` if the file does not exist, or is not text.
-pub async fn text(place: &Place<'_>, file: FileName) -> io::Result<Option<String>> {
+pub async fn text(place: &LogLocation<'_>, file: FileName) -> io::Result<Option<String>> {
     match place.env.disk().read(&place.path(&file), TEXT_BYTES_MAX).await {
         Ok(bytes) => Ok(String::from_utf8(bytes.into()).ok()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -60,7 +60,7 @@ pub async fn text(place: &Place<'_>, file: FileName) -> io::Result<Option<String
 }
 
 /// Finds the end of the records that are ready to replace the segment at `base`.
-pub async fn swap(place: &Place<'_>, base: Offset) -> io::Result<Swap> {
+pub async fn swap(place: &LogLocation<'_>, base: Offset) -> io::Result<Swap> {
     let file = FileName::OfSegment { stage: Stage::Swap, base, kind: FileKind::Log };
     let records = place.open(&file)?;
     let file_bytes = records.len()?;
@@ -81,7 +81,7 @@ pub async fn swap(place: &Place<'_>, base: Offset) -> io::Result<Swap> {
 }
 
 pub async fn tail(
-    place: &Place<'_>,
+    place: &LogLocation<'_>,
     base: Offset,
     files: SegmentFiles,
     limit: Option<Offset>,
@@ -92,8 +92,8 @@ pub async fn tail(
 
 /// Verifies the segments at `bases`, up to the first break. `epochs` learns those of their batches.
 pub async fn scan(
-    place: &Place<'_>,
-    known: &Known,
+    place: &LogLocation<'_>,
+    known: &LogFacts,
     files: &LogFiles,
     bases: &[Offset],
     epochs: &mut LeaderEpochs,
@@ -111,33 +111,37 @@ pub async fn scan(
 
     let first_base = *files.segments.keys().next().expect("a scanned log has a segment");
     let unreached = bases[segments.len()..].to_vec();
-    let mut scan = Scan { first_base, segments, unreached, behind: Behind::NotSearched };
+    let mut scan = Scan { first_base, segments, unreached, behind: AfterLastBatch::NotSearched };
     if is_followed_by_old_format(place, scan.last()).await {
-        scan.behind = Behind::OldFormat;
+        scan.behind = AfterLastBatch::OldFormat;
     }
     Ok(scan)
 }
 
-async fn is_followed_by_old_format(place: &Place<'_>, last: &LoadedSegment) -> bool {
+async fn is_followed_by_old_format(place: &LogLocation<'_>, last: &LoadedSegment) -> bool {
     // A sector that cannot be read is damage, on which the other facts decide.
     let path = place.path(&FileName::records(last.base));
     last.flaw.is_some()
         && old_format::is_at(place.env.disk(), &path, last.size).await.unwrap_or(false)
 }
 
-pub async fn behind(place: &Place<'_>, known: &Known, scan: &Scan) -> io::Result<Behind> {
+pub async fn behind(
+    place: &LogLocation<'_>,
+    known: &LogFacts,
+    scan: &Scan,
+) -> io::Result<AfterLastBatch> {
     let last = scan.last();
     let bases = [&[last.base], &scan.unreached[..]].concat();
 
     let has_gaps = known.may_have_gaps();
     let search = has_intact_batch_from(&place.env, place.dir, has_gaps, &bases, last.size);
-    Ok(if search.await? { Behind::IntactBatch } else { Behind::NoIntactBatch })
+    Ok(if search.await? { AfterLastBatch::IntactBatch } else { AfterLastBatch::NoIntactBatch })
 }
 
 /// `next` is the base of the following segment.
 pub async fn closed_segment(
-    place: &Place<'_>,
-    known: &Known,
+    place: &LogLocation<'_>,
+    known: &LogFacts,
     need: Need,
     base: Offset,
     files: SegmentFiles,
@@ -155,7 +159,7 @@ pub async fn closed_segment(
 
 /// Derives the offset index and the time index of a closed segment. The third index needs the
 /// producers, so `txn_indexes` derives that one later.
-pub async fn whole_segment(place: &Place<'_>, base: Offset) -> io::Result<LoadedSegment> {
+pub async fn whole_segment(place: &LogLocation<'_>, base: Offset) -> io::Result<LoadedSegment> {
     let records = place.open(&FileName::records(base))?;
     let file_bytes = records.len()?;
     let interval_bytes = place.config.index_interval_bytes;

@@ -11,7 +11,7 @@ use ottla_base::types::{Offset, TopicId};
 use super::cut::Reason;
 use super::epochs::{self, Bases, EpochFile, FoundEpochs};
 use super::execute::{Outcome, execute};
-use super::facts::{Damage, Known, LastStop, LoadedSegment, LogFiles, SegmentFiles};
+use super::facts::{Damage, LastStop, LoadedSegment, LogFacts, LogFiles, SegmentFiles};
 use super::plan::end::{FirstLook, Verdict};
 use super::plan::names::Names;
 use super::plan::snapshots::{Extent, Reading};
@@ -19,7 +19,7 @@ use super::plan::txn_index::{Assessment, Derived, TxnIndexPlan};
 use super::replay::{Replay, ReplayRange, RestoredProducers};
 use super::step::{FileName, Role, Step};
 use super::txn_indexes::{self, TxnIndexReader};
-use super::{Place, RecoveryReport, observe, plan};
+use super::{LogLocation, RecoveryReport, observe, plan};
 use crate::log::active_segment::ActiveSegment;
 use crate::log::checkpoint::PendingCheckpoint;
 use crate::log::checksums::LogChecksums;
@@ -34,8 +34,8 @@ use crate::log::txn_index::TxnChecksum;
 use crate::log::{Log, producer_snapshot};
 
 pub struct Opening<'a> {
-    place: Place<'a>,
-    known: Known,
+    place: LogLocation<'a>,
+    known: LogFacts,
     now_ms: i64,
     mode: Mode,
     pub report: RecoveryReport,
@@ -105,7 +105,7 @@ impl From<ReadError> for Failure {
 }
 
 impl<'a> Opening<'a> {
-    pub fn new(place: Place<'a>, known: Known, now_ms: i64, mode: Mode) -> Opening<'a> {
+    pub fn new(place: LogLocation<'a>, known: LogFacts, now_ms: i64, mode: Mode) -> Opening<'a> {
         Opening {
             place,
             known,
@@ -130,7 +130,7 @@ impl<'a> Opening<'a> {
             return Err(Failure::OtherTopic(other));
         }
 
-        let mut files = self.settle_names(names).await?;
+        let mut files = self.recover_names(names).await?;
         self.known = plan::end::with_segments(&self.known, &files);
         if files.segments.is_empty() {
             return self.create().await;
@@ -140,23 +140,23 @@ impl<'a> Opening<'a> {
         }
 
         let recorded = observe::checksums(&self.place, &files).await?;
-        let (mut end, epochs) = self.settle_end(&mut files, &recorded).await?;
+        let (mut end, epochs) = self.recover_end(&mut files, &recorded).await?;
         if let Some(steps) = plan::start::below_start(&self.known, &files, &end.last) {
             return self.begin_empty(&steps).await;
         }
 
-        let start = self.settle_start(&mut files, &epochs.epochs).await?;
+        let start = self.recover_start(&mut files, &epochs.epochs).await?;
         let unread_end = end.unread_end;
         let late_steps = std::mem::take(&mut end.late_steps);
         let mut log = self.assemble(&files, &recorded, start, end, epochs).await?;
 
-        self.settle_indexes(&mut log.segments, &files, unread_end, &late_steps).await?;
+        self.recover_indexes(&mut log.segments, &files, unread_end, &late_steps).await?;
         Ok(log)
     }
 
     /// Creates an empty log in the place of whatever the directory has.
     pub async fn replace(&mut self) -> Result<Log, Failure> {
-        let files = self.settle_names(observe::names(&self.place)?).await?;
+        let files = self.recover_names(observe::names(&self.place)?).await?;
         self.begin_empty(&plan::start::on_request(&self.known, &files)).await
     }
 
@@ -210,7 +210,7 @@ impl<'a> Opening<'a> {
         self.report.start = start;
         self.report.end = start;
 
-        let Place { env, dir, config } = &self.place;
+        let LogLocation { env, dir, config } = &self.place;
         let active = ActiveSegment::new(start, self.now_ms);
         Ok(Log {
             config: Arc::clone(config),
@@ -226,7 +226,7 @@ impl<'a> Opening<'a> {
         })
     }
 
-    async fn settle_names(&mut self, names: Names) -> Result<LogFiles, Failure> {
+    async fn recover_names(&mut self, names: Names) -> Result<LogFiles, Failure> {
         let mut swaps = Vec::new();
         for base in names.ready_swaps() {
             swaps.push(observe::swap(&self.place, base).await?);
@@ -238,7 +238,7 @@ impl<'a> Opening<'a> {
     }
 
     /// Afterwards `files` has only the segments that stay, and all their records are durable.
-    async fn settle_end(
+    async fn recover_end(
         &mut self,
         files: &mut LogFiles,
         recorded: &LogChecksums,
@@ -276,11 +276,11 @@ impl<'a> Opening<'a> {
             }
         }
 
-        let end = self.settle_by_scan(files, &all, &mut epochs.epochs).await?;
+        let end = self.recover_by_scan(files, &all, &mut epochs.epochs).await?;
         Ok((end, epochs))
     }
 
-    async fn settle_by_scan(
+    async fn recover_by_scan(
         &mut self,
         files: &mut LogFiles,
         all: &[Offset],
@@ -353,7 +353,7 @@ impl<'a> Opening<'a> {
     }
 
     /// Takes one closed segment at a time, because the indexes of all may not fit into memory.
-    async fn settle_indexes(
+    async fn recover_indexes(
         &mut self,
         segments: &mut Segments,
         files: &LogFiles,
@@ -385,7 +385,7 @@ impl<'a> Opening<'a> {
     }
 
     /// Returns the start of the log. Afterwards a segment begins at or below it.
-    async fn settle_start(
+    async fn recover_start(
         &mut self,
         files: &mut LogFiles,
         epochs: &LeaderEpochs,
@@ -427,8 +427,8 @@ impl<'a> Opening<'a> {
             now_ms: Some(self.now_ms),
             expiration_ms: self.place.config.producer_id_expiration_ms,
         };
-        let restored = self.settle_producers(&segments, &planned.usable, &range).await?;
-        self.settle_txn_indexes(&mut segments, files, recorded, &restored, &range).await?;
+        let restored = self.recover_producers(&segments, &planned.usable, &range).await?;
+        self.recover_txn_indexes(&mut segments, files, recorded, &restored, &range).await?;
 
         let mut pending_checkpoint =
             PendingCheckpoint::recovered(index_files, restored.snapshots, restored.replayed_bytes);
@@ -488,7 +488,7 @@ impl<'a> Opening<'a> {
     }
 
     /// Takes one roll at a time, because the snapshots of all may not fit into memory.
-    async fn settle_producers(
+    async fn recover_producers(
         &mut self,
         segments: &Segments,
         snapshots: &[Offset],
@@ -510,7 +510,7 @@ impl<'a> Opening<'a> {
         Ok(replay.finish())
     }
 
-    async fn settle_txn_indexes(
+    async fn recover_txn_indexes(
         &mut self,
         segments: &mut Segments,
         files: &LogFiles,

@@ -14,7 +14,7 @@
 //! | `snapshots` | Which producer snapshots are believed |
 //! | `txn_index` | Which entries of a transaction index are believed |
 
-use super::facts::{Known, Syncer};
+use super::facts::{LogFacts, Syncer};
 use super::step::{FileName, Step};
 
 pub mod batch;
@@ -27,7 +27,7 @@ pub mod start;
 pub mod txn_index;
 
 /// The step that makes `files` durable, unless the owner of the log does that.
-fn sync(known: &Known, files: Vec<FileName>) -> Option<Step> {
+fn sync(known: &LogFacts, files: Vec<FileName>) -> Option<Step> {
     match (known.syncer, files.len()) {
         (Syncer::Owner, _) | (Syncer::Log, 0) => None,
         (Syncer::Log, _) => Some(Step::Sync(files)),

@@ -10,13 +10,13 @@ use ottla_base::env::disk::{Disk, File};
 use ottla_protocol::records;
 use ottla_protocol::records::batch::{BatchError, BatchHeader, HEADER_BYTES};
 
-use super::Place;
+use super::LogLocation;
 use super::cut::{Evidence, SecondLook};
 use super::facts::Flaw;
 use crate::log::scan::{CHECKED_AT, CHUNK_BYTES_MAX};
 
 /// Fails unless the file shows the same as at the first look.
-pub async fn confirm(place: &Place<'_>, evidence: &Evidence) -> io::Result<()> {
+pub async fn confirm(place: &LogLocation<'_>, evidence: &Evidence) -> io::Result<()> {
     let file = place.open(&evidence.file)?;
     let file_bytes = place.env.disk().len(&place.path(&evidence.file))?;
     let header = file.read_plainly(evidence.position, HEADER_BYTES as u32).await?;

@@ -19,7 +19,7 @@ use ottla_protocol::records::batch::Batch;
 use ottla_testkit::memory::{Call, MemoryDisk, MemoryEnv, settle};
 
 use self::script::{DIR, Script};
-use super::facts::Known;
+use super::facts::LogFacts;
 use super::opening::{Failure, Mode, Opening};
 use super::{LogLocation, OpenError, RecoveredLog, explain};
 use crate::log::Log;

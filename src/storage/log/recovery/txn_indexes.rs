@@ -7,10 +7,10 @@ use ottla_base::env::Env;
 use ottla_base::env::disk::Disk;
 use ottla_base::types::Offset;
 
-use super::facts::Known;
+use super::facts::LogFacts;
 use super::plan::txn_index::{Derived, Segment, Stored};
 use super::step::FileName;
-use super::{Place, replay};
+use super::{LogLocation, replay};
 use crate::log::atomic_write;
 use crate::log::derive::SegmentDeriver;
 use crate::log::producer_state::ProducerStates;
@@ -29,12 +29,12 @@ pub struct TxnIndexReader<'a> {
 }
 
 /// Whether the file has as many bytes as `recorded` covers.
-pub fn has_length_of(place: &Place<'_>, base: Offset, recorded: TxnChecksum) -> bool {
+pub fn has_length_of(place: &LogLocation<'_>, base: Offset, recorded: TxnChecksum) -> bool {
     let path = place.path(&FileName::live(base, FileKind::TxnIndex));
     place.env.disk().len(&path).is_ok_and(|len| len == u64::from(recorded.bytes()))
 }
 
-pub async fn stored(place: &Place<'_>, segment: &Segment) -> io::Result<Stored> {
+pub async fn stored(place: &LogLocation<'_>, segment: &Segment) -> io::Result<Stored> {
     if !segment.files.txn_index {
         return Ok(Stored::Missing);
     }
@@ -46,8 +46,8 @@ pub async fn stored(place: &Place<'_>, segment: &Segment) -> io::Result<Stored> 
 
 impl<'a> TxnIndexReader<'a> {
     pub fn new(
-        place: &Place<'_>,
-        known: &Known,
+        place: &LogLocation<'_>,
+        known: &LogFacts,
         view: &'a LogView,
         snapshots: &'a [Offset],
     ) -> TxnIndexReader<'a> {

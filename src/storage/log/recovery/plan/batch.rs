@@ -4,7 +4,7 @@ use ottla_base::types::{LeaderEpoch, Offset};
 use ottla_protocol::records::batch::BatchHeader;
 
 use crate::log::epochs::LeaderEpochs;
-use crate::log::recovery::facts::{Flaw, Known, LastStop, Writer};
+use crate::log::recovery::facts::{Flaw, LastStop, LogFacts, Writer};
 
 /// Checks that the batch lies behind `end`, and within reach of the indexes of the segment at `base`.
 pub fn out_of_place(batch: &BatchHeader, base: Offset, end: Offset) -> Option<Flaw> {
@@ -21,7 +21,7 @@ pub fn out_of_place(batch: &BatchHeader, base: Offset, end: Offset) -> Option<Fl
 /// A power loss may keep a later page of a file and not an earlier one, where a truncated batch
 /// then shows again. So above the recovery point a gap means that batches were lost. Below it, the
 /// gap is older than the crash, and a read reports it.
-pub fn lost_batches(known: &Known, batch: &BatchHeader, expected: Offset) -> Option<Flaw> {
+pub fn lost_batches(known: &LogFacts, batch: &BatchHeader, expected: Offset) -> Option<Flaw> {
     let first = batch.base_offset();
     let is_lost = first > expected && first >= known.recovery_point && !known.may_have_gaps();
     is_lost.then(|| unexpected_offset(batch, expected))
@@ -30,7 +30,7 @@ pub fn lost_batches(known: &Known, batch: &BatchHeader, expected: Offset) -> Opt
 /// A follower truncates, appends a batch of the new leader, and loses power before the truncation
 /// is durable. The removed batches then follow the new one, with their older epoch. Kafka does not
 /// compare the epochs of its batches, and goes on writing behind such a batch.
-pub fn older_leader(known: &Known, batch: &BatchHeader, epochs: &LeaderEpochs) -> Option<Flaw> {
+pub fn older_leader(known: &LogFacts, batch: &BatchHeader, epochs: &LeaderEpochs) -> Option<Flaw> {
     if known.writer == Writer::Kafka {
         return None;
     }
@@ -45,7 +45,7 @@ pub fn older_leader(known: &Known, batch: &BatchHeader, epochs: &LeaderEpochs) -
 
 /// Whether one flipped bit explains the gap before the batch, and no checkpoint confirms its
 /// offset. Unless what follows the batch does, the log would go on at a wrong offset for good.
-pub fn may_have_flipped_offset(known: &Known, batch: &BatchHeader, expected: Offset) -> bool {
+pub fn may_have_flipped_offset(known: &LogFacts, batch: &BatchHeader, expected: Offset) -> bool {
     let first = batch.base_offset();
     let is_doubtful = (first.0 ^ expected.0).count_ones() == 1
         && first > expected.max(known.log_start)
@@ -59,7 +59,7 @@ pub fn may_have_flipped_offset(known: &Known, batch: &BatchHeader, expected: Off
 
 /// Whether a wrong checksum of the batch is damage, and no torn write. The batch then stays in the
 /// log for its repair, if what follows it confirms its length and its offsets.
-pub fn was_synced(known: &Known, batch: &BatchHeader) -> bool {
+pub fn was_synced(known: &LogFacts, batch: &BatchHeader) -> bool {
     batch.next_offset() <= known.synced_end
 }
 

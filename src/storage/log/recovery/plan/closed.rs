@@ -5,7 +5,7 @@ use ottla_base::types::Offset;
 
 use super::end::cut_failed_write;
 use super::sync;
-use crate::log::recovery::facts::{Known, LastStop, LoadedSegment, LogFiles, SegmentFiles};
+use crate::log::recovery::facts::{LastStop, LoadedSegment, LogFacts, LogFiles, SegmentFiles};
 use crate::log::recovery::step::{FileName, Role, Step};
 
 /// What must be read of a closed segment.
@@ -17,7 +17,7 @@ pub enum Need {
 }
 
 /// `next` is the base of the following segment.
-pub fn need(known: &Known, files: SegmentFiles, next: Offset) -> Option<Need> {
+pub fn need(known: &LogFacts, files: SegmentFiles, next: Offset) -> Option<Need> {
     if !files.has_indexes() {
         return Some(Need::AllBatches);
     }
@@ -30,7 +30,7 @@ pub fn need(known: &Known, files: SegmentFiles, next: Offset) -> Option<Need> {
 }
 
 /// No steps are planned for a damaged segment. Reads find its intact batches, and a repair the others.
-pub fn plan(known: &Known, need: Need, segment: &LoadedSegment, next: Offset) -> Vec<Step> {
+pub fn plan(known: &LogFacts, need: Need, segment: &LoadedSegment, next: Offset) -> Vec<Step> {
     let is_usable = match need {
         // A compacted segment may end before the next one, but then it has no flaw.
         Need::AllBatches => segment.end == next || segment.flaw.is_none(),

@@ -7,7 +7,7 @@ use ottla_base::types::Offset;
 use super::sync;
 use crate::log::recovery::cut::{Cut, Evidence, Reason};
 use crate::log::recovery::facts::{
-    Damage, Known, LastStop, LoadedSegment, LogFiles, LogKind, SegmentFiles, Syncer, Writer,
+    Damage, LastStop, LoadedSegment, LogFacts, LogFiles, LogKind, SegmentFiles, Syncer, Writer,
 };
 use crate::log::recovery::step::{FileName, Role, Step};
 use crate::log::segment::FileKind;
@@ -40,12 +40,12 @@ pub struct Scan {
     pub segments: Vec<LoadedSegment>,
     /// The segments behind the first break, which were not read.
     pub unreached: Vec<Offset>,
-    pub behind: Behind,
+    pub behind: AfterLastBatch,
 }
 
 /// What follows the last valid batch of a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Behind {
+pub enum AfterLastBatch {
     /// The search reads all that is left, so it is made only if the plan asks for it.
     NotSearched,
     NoIntactBatch,
@@ -72,17 +72,17 @@ impl Scan {
 /// Kafka truncates a log, its indexes first, and only then lowers its recovery point. Its own start
 /// therefore reads the whole segment of that point, and lets the log end earlier. `synced_end`
 /// stays, and protects intact batches behind a flaw.
-pub fn with_segments(known: &Known, files: &LogFiles) -> Known {
+pub fn with_segments(known: &LogFacts, files: &LogFiles) -> LogFacts {
     if (known.writer, known.stop) != (Writer::Kafka, LastStop::Crash) {
         return *known;
     }
 
     let at_point = files.segments.range(..=known.recovery_point).next_back();
     let recovery_point = at_point.map_or(Offset(0), |(base, _)| *base);
-    Known { recovery_point, durable_end: recovery_point, ..*known }
+    LogFacts { recovery_point, durable_end: recovery_point, ..*known }
 }
 
-pub fn first_look(known: &Known, newest_base: Offset) -> FirstLook {
+pub fn first_look(known: &LogFacts, newest_base: Offset) -> FirstLook {
     match known.stop {
         LastStop::Clean => FirstLook::Tail { limit: None },
         LastStop::Crash if newest_base > known.recovery_point => FirstLook::Scan,
@@ -92,7 +92,11 @@ pub fn first_look(known: &Known, newest_base: Offset) -> FirstLook {
 }
 
 /// The steps for a log that ends with `tail`. `None` if the log must be scanned.
-pub fn after_tail(known: &Known, tail: &LoadedSegment, files: SegmentFiles) -> Option<Vec<Step>> {
+pub fn after_tail(
+    known: &LogFacts,
+    tail: &LoadedSegment,
+    files: SegmentFiles,
+) -> Option<Vec<Step>> {
     let shape = if tail.has_excess() { TailShape::HasExcess } else { TailShape::Whole };
     let is_enough = match (known.stop, shape, tail.end.cmp(&known.recovery_point)) {
         (_, TailShape::HasExcess, _) | (_, TailShape::Whole, Ordering::Less) => false,
@@ -137,21 +141,21 @@ pub fn after_tail(known: &Known, tail: &LoadedSegment, files: SegmentFiles) -> O
 }
 
 /// How many of the segments at `bases` lie wholly below the recovery point, and are not scanned.
-pub fn unscanned_count(known: &Known, bases: &[Offset]) -> usize {
+pub fn unscanned_count(known: &LogFacts, bases: &[Offset]) -> usize {
     bases.partition_point(|base| *base <= known.recovery_point).saturating_sub(1)
 }
 
 /// A sync fails, and the kernel marks the pages as clean although the disk lacks them. A scan of the
 /// cache would find intact batches, this replica would acknowledge them, and a power loss would take
 /// them. So the segments at `bases` are synced, and then read from the device.
-pub fn before_scan(known: &Known, bases: &[Offset]) -> Vec<Step> {
+pub fn before_scan(known: &LogFacts, bases: &[Offset]) -> Vec<Step> {
     let files = bases.iter().copied().map(FileName::records).collect();
     let drops = bases.iter().copied().map(Step::DropCache);
     sync(known, files).into_iter().chain(drops).collect()
 }
 
 /// Whether the log goes on with the segment at `base`.
-pub fn continues(known: &Known, before: &LoadedSegment, base: Offset) -> bool {
+pub fn continues(known: &LogFacts, before: &LoadedSegment, base: Offset) -> bool {
     match base.cmp(&before.end) {
         // Bytes after the last batch do no harm here. A failed write or `SetLengthAgain` has left them.
         Ordering::Equal => true,
@@ -170,16 +174,16 @@ pub fn continues(known: &Known, before: &LoadedSegment, base: Offset) -> bool {
 
 /// Whether compaction explains a gap between two segments. If not, a power loss has taken the end of
 /// the first, or whole segments, and other replicas may have these records.
-fn is_compacted_gap(known: &Known, from: Offset, to: Offset) -> bool {
+fn is_compacted_gap(known: &LogFacts, from: Offset, to: Offset) -> bool {
     let is_cleaned = known.cleaned_end.is_some_and(|end| to <= end);
     let is_no_loss =
         known.stop == LastStop::Clean || is_cleaned || to.0 - from.0 > UNSYNCED_RECORDS_MAX;
     known.has_gaps && is_no_loss
 }
 
-pub fn after_scan(known: &Known, scan: &Scan) -> Verdict {
+pub fn after_scan(known: &LogFacts, scan: &Scan) -> Verdict {
     let last = scan.last();
-    if scan.behind == Behind::OldFormat {
+    if scan.behind == AfterLastBatch::OldFormat {
         let what = "records of format 0 or 1, which only Kafka reads".to_owned();
         return Verdict::Refuse(Damage { what, ..damage_after(last) });
     }
@@ -201,11 +205,11 @@ pub fn after_scan(known: &Known, scan: &Scan) -> Verdict {
     let may_be_synced = last.certain_end < known.synced_end && known.log_start < known.synced_end;
     let reason = match (may_be_synced, scan.behind) {
         (false, _) => Reason::Unsynced,
-        (true, Behind::NotSearched) => return Verdict::SearchBehind,
-        (true, Behind::NoIntactBatch) => Reason::CorruptEnd,
+        (true, AfterLastBatch::NotSearched) => return Verdict::SearchBehind,
+        (true, AfterLastBatch::NoIntactBatch) => Reason::CorruptEnd,
         // A sector decays in a synced batch, and the node crashes before the next checkpoint. A cut
         // would take the acknowledged batches behind it, of which this may be the last copy.
-        (true, Behind::IntactBatch | Behind::OldFormat) => {
+        (true, AfterLastBatch::IntactBatch | AfterLastBatch::OldFormat) => {
             return Verdict::Refuse(damage_after(last));
         }
     };
@@ -213,7 +217,7 @@ pub fn after_scan(known: &Known, scan: &Scan) -> Verdict {
     Verdict::Open(steps_after_scan(known, scan, Some(cut)))
 }
 
-fn steps_after_scan(known: &Known, scan: &Scan, last_cut: Option<Cut>) -> Vec<Step> {
+fn steps_after_scan(known: &LogFacts, scan: &Scan, last_cut: Option<Cut>) -> Vec<Step> {
     let mut steps = Vec::from_iter(last_cut.map(|cut| Step::Cut(Box::new(cut))));
     let mut extended = Vec::new();
 
@@ -256,7 +260,7 @@ pub(super) fn cut_failed_write(segment: &LoadedSegment, next: Offset) -> Option<
 /// A sync fails, so the disk has an older length of a file than the cache. The missing part reads as
 /// zeroes, and a batch that ends in zeroes looks valid. It is acknowledged, and a power loss then
 /// takes its end. Records that may have been acknowledged are not written again, but their length is.
-fn make_lengths_durable(known: &Known, segments: &[LoadedSegment]) -> Vec<Step> {
+fn make_lengths_durable(known: &LogFacts, segments: &[LoadedSegment]) -> Vec<Step> {
     let is_doubtful = |segment: &LoadedSegment| match segment.end.cmp(&known.recovery_point) {
         _ if segment.size == 0 => false,
         Ordering::Greater => true,
@@ -285,7 +289,7 @@ fn make_lengths_durable(known: &Known, segments: &[LoadedSegment]) -> Vec<Step> 
 
 /// The last process may have been killed before it synced the name of a new segment, or a removal.
 /// If no checkpoint covers a record of the log, the same holds for the log itself.
-fn make_names_durable(known: &Known, first_base: Offset) -> Vec<Step> {
+fn make_names_durable(known: &LogFacts, first_base: Offset) -> Vec<Step> {
     match known.syncer {
         Syncer::Owner => Vec::new(),
         Syncer::Log if known.recovery_point > first_base => vec![Step::SyncDirectory],
@@ -297,7 +301,7 @@ fn make_names_durable(known: &Known, first_base: Offset) -> Vec<Step> {
 
 /// Whether a truncation can end exactly at the recovery point. A partition first moves its recovery
 /// point below the cut, so it cannot. The metadata log's point is its snapshot, which never moves back.
-fn may_be_cut_at_recovery_point(known: &Known) -> bool {
+fn may_be_cut_at_recovery_point(known: &LogFacts) -> bool {
     known.kind() == LogKind::Metadata
 }
 

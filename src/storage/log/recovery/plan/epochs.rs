@@ -12,7 +12,7 @@ use ottla_protocol::records::batch::BatchHeader;
 
 use crate::log::checksums::{self, LogChecksums};
 use crate::log::epochs::LeaderEpochs;
-use crate::log::recovery::facts::{Known, LastStop};
+use crate::log::recovery::facts::{LastStop, LogFacts};
 
 /// So many of the newest entries are compared if a log has never had a checksum. That is true of
 /// all logs after an upgrade, and followers truncate by the newest entries.
@@ -41,7 +41,7 @@ pub struct Comparison {
 impl Comparison {
     /// `None` if the file has its recorded checksum.
     pub fn begin(
-        known: &Known,
+        known: &LogFacts,
         in_file: &LeaderEpochs,
         recorded: &LogChecksums,
         first_base: Offset,
@@ -81,7 +81,7 @@ impl Comparison {
     }
 
     /// `batch` is the first one that ends after `offset`.
-    pub fn on_batch(&mut self, known: &Known, offset: Offset, batch: &BatchHeader) {
+    pub fn on_batch(&mut self, known: &LogFacts, offset: Offset, batch: &BatchHeader) {
         let found = batch.leader_epoch();
         let is_possible = (0..=known.epoch_max.0).contains(&found.0);
         if !is_possible || batch.base_offset() >= self.valid.end {
@@ -118,7 +118,7 @@ impl Comparison {
 ///
 /// The first entry begins later if compaction has removed the first records. It also does if the
 /// start of the log had risen, and a crash has undone that.
-pub fn unknown_end(known: &Known, in_file: &LeaderEpochs, first_base: Offset) -> Option<Offset> {
+pub fn unknown_end(known: &LogFacts, in_file: &LeaderEpochs, first_base: Offset) -> Option<Offset> {
     match in_file.entries().first() {
         None => Some(Offset(i64::MAX)),
         Some(first) => (first.start > known.log_start.max(first_base)).then_some(first.start),
@@ -145,7 +145,7 @@ pub fn joined(mut of_batches: LeaderEpochs, in_file: &LeaderEpochs) -> Option<Le
 /// The recovery point rises with the start of the log, without a checkpoint of the epochs. The file
 /// may then name an epoch that wrote nothing, and the scan would take the batches of an older epoch
 /// for removed ones. But all records that are left are scanned, and tell their own epochs.
-pub fn before_scan(known: &Known, synced: &LeaderEpochs, first_base: Offset) -> LeaderEpochs {
+pub fn before_scan(known: &LogFacts, synced: &LeaderEpochs, first_base: Offset) -> LeaderEpochs {
     let is_scanned_whole = known.log_start.max(first_base) >= known.recovery_point;
     if is_scanned_whole { LeaderEpochs::default() } else { synced.clone() }
 }

@@ -8,7 +8,7 @@ use crate::log::checkpoint::LEADER_EPOCH_FILE;
 use crate::log::checksums::CHECKSUMS_FILE;
 use crate::log::deleted_files::DELETED_LOG_FILE;
 use crate::log::recovery::cut::{Cut, Evidence, Reason};
-use crate::log::recovery::facts::{Damage, Known, LogFiles, LogKind, SegmentFiles, Writer};
+use crate::log::recovery::facts::{Damage, LogFacts, LogFiles, LogKind, SegmentFiles, Writer};
 use crate::log::recovery::step::{FileName, Stage, Step};
 use crate::log::segment::FileKind;
 
@@ -108,7 +108,7 @@ impl Names {
 }
 
 /// `swaps` are those that `Names::ready_swaps` has asked for.
-pub fn plan(known: &Known, names: Names, swaps: Vec<Swap>) -> Result<NamesPlan, Damage> {
+pub fn plan(known: &LogFacts, names: Names, swaps: Vec<Swap>) -> Result<NamesPlan, Damage> {
     let found = names.files();
     let has_orphans = found.segments.values().any(|files| !files.log);
     let is_changing =
@@ -151,7 +151,7 @@ impl Planner {
 
     /// Indexes without records are the rest of a deletion, or the only trace of a loss. Without an
     /// empty file in the place of lost records, the loss would pass for retention or compaction.
-    fn settle_orphans(&mut self, known: &Known, found: &LogFiles) {
+    fn settle_orphans(&mut self, known: &LogFacts, found: &LogFiles) {
         for (base, files) in orphans(found) {
             if files.has_indexes()
                 && was_durable(known, found, base)
@@ -170,7 +170,7 @@ impl Planner {
     }
 
     /// Whether a deletion or a replacement has taken the records of the segment at `base`.
-    fn is_explained(&self, known: &Known, base: Offset) -> bool {
+    fn is_explained(&self, known: &LogFacts, base: Offset) -> bool {
         // A finished compaction also leaves deleted records beside live indexes, but with a deleted
         // index. Retention removes that one before it renames the records, and Kafka's does not.
         let is_expired = self.names.has(Stage::Deleted, base, FileKind::Log)
@@ -289,7 +289,7 @@ fn orphans(files: &LogFiles) -> impl Iterator<Item = (Offset, SegmentFiles)> {
 
 /// Whether the checkpoints vouch for a record between `base` and the next segment. Indexes behind
 /// the last segment are those of an interrupted truncation, or `plan::end` finds the log too short.
-fn was_durable(known: &Known, found: &LogFiles, base: Offset) -> bool {
+fn was_durable(known: &LogFacts, found: &LogFiles, base: Offset) -> bool {
     let Some((&next, _)) = found.segments.range(base..).find(|(_, files)| files.log) else {
         return false;
     };

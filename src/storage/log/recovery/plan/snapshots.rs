@@ -3,7 +3,7 @@
 use ottla_base::types::Offset;
 
 use super::sync;
-use crate::log::recovery::facts::{Known, LastStop};
+use crate::log::recovery::facts::{LastStop, LogFacts};
 use crate::log::recovery::step::{FileName, Step};
 use crate::log::segment::FileKind;
 
@@ -31,7 +31,7 @@ pub struct SnapshotsPlan {
 }
 
 /// `snapshots` are those in the directory, ascending.
-pub fn plan(known: &Known, extent: Extent, snapshots: &[Offset]) -> SnapshotsPlan {
+pub fn plan(known: &LogFacts, extent: Extent, snapshots: &[Offset]) -> SnapshotsPlan {
     let synced_end = synced_end(known, extent.end);
     let usable_end = match extent.reading {
         Reading::Tail => extent.end,
@@ -67,7 +67,7 @@ pub fn remove(snapshots: &[Offset]) -> Vec<Step> {
 /// Replaces the snapshot of the roll at `base`. Retention and compaction will take batches from the
 /// segments before it, and a later replay of those would miss sequences and markers. The checkpoint
 /// that raises the recovery point syncs the name.
-pub fn at_roll(known: &Known, base: Offset, bytes: Vec<u8>) -> Vec<Step> {
+pub fn at_roll(known: &LogFacts, base: Offset, bytes: Vec<u8>) -> Vec<Step> {
     let write = Step::WriteSnapshot { offset: base, bytes };
     [write].into_iter().chain(sync(known, vec![snapshot(base)])).collect()
 }
@@ -76,7 +76,7 @@ pub fn at_roll(known: &Known, base: Offset, bytes: Vec<u8>) -> Vec<Step> {
 ///
 /// A truncation leaves the recovery point one below its cut. If the cleaned batches end at that
 /// cut, an earlier checkpoint has covered them, and only the snapshot has their producers.
-fn synced_end(known: &Known, end: Offset) -> Offset {
+fn synced_end(known: &LogFacts, end: Offset) -> Offset {
     let point = known.recovery_point;
     let is_cut_there = |cleaned: &Offset| cleaned.0 - 1 == point.0 && *cleaned <= end;
     known.cleaned_end.filter(is_cut_there).unwrap_or(point)

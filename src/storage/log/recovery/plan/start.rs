@@ -5,7 +5,7 @@ use ottla_base::types::Offset;
 use crate::log::epochs::LeaderEpochs;
 use crate::log::recovery::cut::{Cut, Evidence, Reason};
 use crate::log::recovery::facts::{
-    Damage, Known, LastStop, LoadedSegment, LogFiles, LogKind, Writer,
+    Damage, LastStop, LoadedSegment, LogFacts, LogFiles, LogKind, Writer,
 };
 use crate::log::recovery::step::{FileName, Step};
 use crate::log::segment::FileKind;
@@ -14,7 +14,7 @@ use crate::log::segment::FileKind;
 const BATCH_OFFSETS_MAX: i64 = 1 << 20;
 
 /// For a log that has no segment, or no directory.
-pub fn without_segments(known: &Known) -> Result<Vec<Step>, Damage> {
+pub fn without_segments(known: &LogFacts) -> Result<Vec<Step>, Damage> {
     let start = known.log_start;
     if known.lacks_records(start, known.durable_end) {
         let what = "there are no records".to_owned();
@@ -28,7 +28,7 @@ pub fn without_segments(known: &Known) -> Result<Vec<Step>, Damage> {
 ///
 /// A follower checkpoints a later start, and is killed before it removes its records. They may have
 /// diverged from the leader's, so their producers and their epochs must go with them.
-pub fn below_start(known: &Known, files: &LogFiles, last: &LoadedSegment) -> Option<Vec<Step>> {
+pub fn below_start(known: &LogFacts, files: &LogFiles, last: &LoadedSegment) -> Option<Vec<Step>> {
     let start = known.log_start;
     let is_deleted = last.end < start || (last.end == start && known.is_start_uncommitted);
 
@@ -36,11 +36,16 @@ pub fn below_start(known: &Known, files: &LogFiles, last: &LoadedSegment) -> Opt
 }
 
 /// For a caller that wants an empty log in the place of whatever is there.
-pub fn on_request(known: &Known, files: &LogFiles) -> Vec<Step> {
+pub fn on_request(known: &LogFacts, files: &LogFiles) -> Vec<Step> {
     anew(known, files, Reason::Requested, None)
 }
 
-fn anew(known: &Known, files: &LogFiles, reason: Reason, evidence: Option<Evidence>) -> Vec<Step> {
+fn anew(
+    known: &LogFacts,
+    files: &LogFiles,
+    reason: Reason,
+    evidence: Option<Evidence>,
+) -> Vec<Step> {
     let mut steps = Vec::new();
     let segments = Vec::from_iter(files.segments.keys().copied());
     if !segments.is_empty() {
@@ -54,7 +59,7 @@ fn anew(known: &Known, files: &LogFiles, reason: Reason, evidence: Option<Eviden
 }
 
 /// The first offset of a log whose oldest segment begins at `first_base`.
-pub fn start(known: &Known, first_base: Offset, epochs: &LeaderEpochs) -> Offset {
+pub fn start(known: &LogFacts, first_base: Offset, epochs: &LeaderEpochs) -> Offset {
     let first_epoch = match (known.writer, known.stop) {
         // A clean stop writes the first epoch with the start of the log. If the oldest segment
         // begins later, somebody has removed records.
@@ -70,7 +75,7 @@ pub fn start(known: &Known, first_base: Offset, epochs: &LeaderEpochs) -> Offset
 
 /// The base of an empty segment for the lost records between `start` and `first_base`. A repair
 /// works on a segment, and offsets below the oldest one would belong to none.
-pub fn lost_base(known: &Known, start: Offset, first_base: Offset) -> Option<Offset> {
+pub fn lost_base(known: &LogFacts, start: Offset, first_base: Offset) -> Option<Offset> {
     if start >= first_base || known.kind() == LogKind::Metadata {
         return None;
     }

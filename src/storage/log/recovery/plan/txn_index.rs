@@ -13,7 +13,7 @@ use ottla_base::types::Offset;
 use crate::log::checksums::SMALL_SEGMENT_BYTES_MAX;
 use crate::log::index_check::{hides_the_same, is_corrupt};
 use crate::log::producer_state::ProducerStates;
-use crate::log::recovery::facts::{Known, SegmentFiles, Syncer};
+use crate::log::recovery::facts::{LogFacts, SegmentFiles, Syncer};
 use crate::log::recovery::step::{FileName, Role, Step};
 use crate::log::segment::FileKind;
 use crate::log::txn_blocks::BLOCK_BYTES;
@@ -122,7 +122,7 @@ impl Assessment {
     }
 
     /// `replayed` are the entries of all segments that the replay has found.
-    pub fn plan(self, known: &Known, derived: Derived, replayed: &[AbortedTxn]) -> TxnIndexPlan {
+    pub fn plan(self, known: &LogFacts, derived: Derived, replayed: &[AbortedTxn]) -> TxnIndexPlan {
         let Assessment { segment, stored, mut entries, trust } = self;
         let file = FileName::live(segment.base, FileKind::TxnIndex);
         let mut steps = Vec::new();

@@ -10,19 +10,19 @@ use ottla_testkit::memory::Call;
 
 use super::script::{DIR, Script, path};
 use super::{env_with, intact_batches, run};
-use crate::log::recovery::Place;
+use crate::log::recovery::LogLocation;
 use crate::log::recovery::cut::{Cut, Evidence, Reason, SecondLook};
 use crate::log::recovery::execute::execute;
-use crate::log::recovery::facts::{Flaw, Known, LastStop, LoadedSegment};
+use crate::log::recovery::facts::{Flaw, LastStop, LoadedSegment, LogFacts};
 use crate::log::recovery::opening::Mode;
-use crate::log::recovery::plan::end::{self, Behind, Scan, Verdict};
+use crate::log::recovery::plan::end::{self, AfterLastBatch, Scan, Verdict};
 use crate::log::recovery::step::{FileName, Step};
 
 const TORN: BatchError = BatchError::Truncated { have: 10, size: 61 };
 
-fn known(script: &str) -> Known {
+fn known(script: &str) -> LogFacts {
     let script = Script::parse(script);
-    Known::new(script.topic_id, &script.config, script.state)
+    LogFacts::new(script.topic_id, &script.config, script.state)
 }
 
 fn torn_at(end: i64) -> Evidence {
@@ -109,8 +109,12 @@ async fn no_other_step_shortens_records() {
 /// Counts through all combinations of offsets up to 3, and of the other facts.
 #[test]
 fn no_combination_of_facts_gives_a_cut_that_the_rule_forbids() {
-    let behinds =
-        [Behind::NotSearched, Behind::NoIntactBatch, Behind::IntactBatch, Behind::OldFormat];
+    let behinds = [
+        AfterLastBatch::NotSearched,
+        AfterLastBatch::NoIntactBatch,
+        AfterLastBatch::IntactBatch,
+        AfterLastBatch::OldFormat,
+    ];
     let mut cuts = 0;
 
     for mut combination in 0..4_usize.pow(7) * 2_usize.pow(4) {
@@ -121,14 +125,14 @@ fn no_combination_of_facts_gives_a_cut_that_the_rule_forbids() {
         };
         let [recovery_point, durable_end, synced_end, log_start, end, certain_end] =
             [(); 6].map(|()| Offset(next(4) as i64));
-        let known = Known {
+        let known = LogFacts {
             topic_id: [TopicId::METADATA, TopicId([9; 16])][next(2)],
             stop: [LastStop::Clean, LastStop::Crash][next(2)],
             recovery_point,
             durable_end,
             synced_end,
             log_start,
-            ..Known::new(TopicId::METADATA, &Default::default(), Default::default())
+            ..LogFacts::new(TopicId::METADATA, &Default::default(), Default::default())
         };
 
         let flaw = [None, Some(Flaw::Corrupt(TORN))][next(2)].clone();
@@ -145,13 +149,15 @@ fn no_combination_of_facts_gives_a_cut_that_the_rule_forbids() {
         let scan = Scan { first_base: Offset(0), segments: vec![last], unreached, behind };
 
         match end::after_scan(&known, &scan) {
-            Verdict::SearchBehind => assert_eq!(behind, Behind::NotSearched),
+            Verdict::SearchBehind => assert_eq!(behind, AfterLastBatch::NotSearched),
             Verdict::Refuse(damage) => assert_eq!(damage.offset, end),
             Verdict::Open(steps) => {
                 assert!(!known.lacks_records(end, durable_end), "{known:?}");
                 if let Step::Cut(cut) = &steps[0] {
                     assert!(cut.is_justified(&known), "{cut} with {known:?}");
-                    assert!(cut.reason == Reason::Unsynced || behind == Behind::NoIntactBatch);
+                    assert!(
+                        cut.reason == Reason::Unsynced || behind == AfterLastBatch::NoIntactBatch
+                    );
                     cuts += 1;
                 }
             }
