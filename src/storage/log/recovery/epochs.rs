@@ -5,7 +5,7 @@ use std::io;
 
 use ottla_base::types::Offset;
 
-use super::facts::{LogFacts, LogFiles};
+use super::facts::{EpochFile, LogFacts, LogFiles};
 use super::plan::epochs::{self, Comparison};
 use super::step::FileName;
 use super::{LogLocation, load, observe};
@@ -18,14 +18,6 @@ use crate::log::verify::UNKNOWN_END;
 pub struct FoundEpochs {
     pub epochs: LeaderEpochs,
     pub file: EpochFile,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EpochFile {
-    Right,
-    /// The batches have epochs that the file lacks.
-    Incomplete,
-    Contradicted,
 }
 
 /// The segments of a log, before its end is known.

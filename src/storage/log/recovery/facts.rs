@@ -78,6 +78,15 @@ pub struct SegmentFiles {
     pub txn_index: bool,
 }
 
+/// How the file of the leader epochs compares with the batches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EpochFile {
+    Right,
+    /// The batches have epochs that the file lacks.
+    Incomplete,
+    Contradicted,
+}
+
 /// A segment whose batches were read, at least the last ones.
 pub struct LoadedSegment {
     pub base: Offset,

@@ -9,11 +9,12 @@ use ottla_base::env::erased::disk::DynFile;
 use ottla_base::types::{Offset, TopicId};
 
 use super::cut::Reason;
-use super::epochs::{self, Bases, EpochFile, FoundEpochs};
+use super::epochs::{self, Bases, FoundEpochs};
 use super::execute::{Outcome, execute};
-use super::facts::{Damage, LastStop, LoadedSegment, LogFacts, LogFiles, SegmentFiles};
+use super::facts::{Damage, EpochFile, LoadedSegment, LogFacts, LogFiles, SegmentFiles};
 use super::plan::end::{FirstLook, Verdict};
 use super::plan::names::Names;
+use super::plan::pending::SmallFiles;
 use super::plan::snapshots::{Extent, Reading};
 use super::plan::txn_index::{Assessment, Derived, TxnIndexPlan};
 use super::replay::{Replay, ReplayRange, RestoredProducers};
@@ -430,43 +431,41 @@ impl<'a> Opening<'a> {
         let restored = self.recover_producers(&segments, &planned.usable, &range).await?;
         self.recover_txn_indexes(&mut segments, files, recorded, &restored, &range).await?;
 
+        let has_empty_epoch = epochs.truncate_end(end);
+        let has_epochs_below_start = epochs.truncate_start(start);
+        let small_files = SmallFiles {
+            epochs: epoch_file,
+            has_empty_epoch,
+            has_epochs_below_start,
+            has_checksums: files.has_checksums,
+            are_checksums_outdated: segments.checksums(&epochs) != *recorded,
+        };
+        let pending = plan::pending::plan(&self.known, start, extent, small_files);
+
         let mut pending_checkpoint =
             PendingCheckpoint::recovered(index_files, restored.snapshots, restored.replayed_bytes);
-
-        // An epoch without records is forgotten, as in Kafka. The file need not be written for that.
-        if epochs.truncate_end(end) {
+        if pending.keeps_empty_epoch {
             pending_checkpoint.on_empty_epoch_in_file();
         }
-        let is_trimmed = epochs.truncate_start(start);
-        if is_trimmed || epoch_file != EpochFile::Right || reading == Reading::Scan {
+        if pending.writes_epochs {
             pending_checkpoint.on_epochs_changed();
         }
-        if files.has_checksums {
+        if pending.has_checksums {
             pending_checkpoint.on_checksums_found();
         }
-        if segments.checksums(&epochs) != *recorded {
+        if pending.writes_checksums {
             pending_checkpoint.on_checksums_changed();
         }
-
-        let recovery_point = match reading {
-            Reading::Tail => end,
-            // The next checkpoint must cover what the scan has rebuilt, before the point may rise.
-            Reading::Scan => self.known.recovery_point.clamp(start, end),
-        };
-
-        // After a crash the names of the newest files may not be durable, nor the removal of truncated ones.
-        let syncs_directory = self.known.stop == LastStop::Crash;
-        let syncs_parent = syncs_directory && extent.first_base >= self.known.recovery_point;
 
         self.report.start = start;
         self.report.end = end;
         Ok(Log {
             config: Arc::clone(self.place.config),
             segments,
-            offsets: LogOffsets::recovered(start, end, recovery_point),
+            offsets: LogOffsets::recovered(start, end, pending.recovery_point),
             epochs,
             producers: restored.producers,
-            pending_flush: PendingFlush::recovered(syncs_directory, syncs_parent),
+            pending_flush: PendingFlush::recovered(pending.syncs_directory, pending.syncs_parent),
             pending_checkpoint,
             cleaned_end: self.known.cleaned_end,
             failed: false,

@@ -13,6 +13,7 @@
 //! | `start` | Where the log starts, and when it begins anew |
 //! | `snapshots` | Which producer snapshots are believed |
 //! | `txn_index` | Which entries of a transaction index are believed |
+//! | `pending` | The recovery point, and what the first flush and checkpoint must do |
 
 use super::facts::{LogFacts, Syncer};
 use super::step::{FileName, Step};
@@ -22,6 +23,7 @@ pub mod closed;
 pub mod end;
 pub mod epochs;
 pub mod names;
+pub mod pending;
 pub mod snapshots;
 pub mod start;
 pub mod txn_index;
