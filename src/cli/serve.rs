@@ -153,7 +153,7 @@ pub fn node_failure(error: RunError) -> Failure {
         RunError::Directory(_) => Failure::Data(line),
         RunError::Controller(error) if error.is_unrecoverable() => Failure::Data(line),
         RunError::Controller(_) => Failure::Disk(line),
-        RunError::Listen(error) if error.is_of_security() => Failure::Config(vec![line]),
+        RunError::Security(_) => Failure::Config(vec![line]),
         RunError::Listen(it) if it.error.kind() == std::io::ErrorKind::AddrInUse => {
             Failure::Request { code: ottla_commands::refusal::CONFLICT, line }
         }

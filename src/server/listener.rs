@@ -31,7 +31,6 @@ use crate::connection::memory::RequestMemory;
 use crate::login::handshake;
 use crate::login::logins::Logins;
 use crate::monitor;
-use crate::node::security::SecurityError;
 
 mod connection_rates;
 pub(crate) mod connections;
@@ -57,19 +56,11 @@ impl ListenError {
         let Endpoint { listener: name, host, port } = at.clone();
         ListenError { name, host, port, error }
     }
-
-    /// Whether a store, a key set or a login option cannot be used. Then it names no address.
-    pub fn is_of_security(&self) -> bool {
-        self.error.get_ref().is_some_and(|cause| cause.is::<SecurityError>())
-    }
 }
 
 impl std::fmt::Display for ListenError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let ListenError { name, host, port, error } = self;
-        if self.is_of_security() {
-            return write!(f, "{error}");
-        }
         let address = format_address(host, *port);
         write!(f, "cannot listen on {name}://{address}: {error}{}", advice(name, error))
     }

@@ -100,6 +100,8 @@ pub enum RunError {
     #[error(transparent)]
     Listen(#[from] ListenError),
     #[error(transparent)]
+    Security(#[from] SecurityError),
+    #[error(transparent)]
     Directory(#[from] DirectoryError),
     #[error("{}{}", .0, advice(.0))]
     Controller(#[from] driver::StartError),
@@ -109,14 +111,6 @@ pub enum RunError {
     Unpublished,
     #[error("stopped, the metadata log cannot be written: {0}")]
     Offline(Arc<DirectoryOffline>),
-}
-
-/// Programs match `RunError` whole, so it cannot get another variant.
-impl From<SecurityError> for RunError {
-    fn from(error: SecurityError) -> RunError {
-        let (name, host) = Default::default();
-        RunError::Listen(ListenError { name, host, port: 0, error: std::io::Error::other(error) })
-    }
 }
 
 fn advice(error: &driver::StartError) -> &'static str {
