@@ -231,7 +231,7 @@ fn run_broker(dir: &Path, work: impl FnOnce(SocketAddr) + Send + 'static) {
         });
     };
     let stop = async { drop(stop.await) };
-    let running = ottla_server::run_node(env, start_of(dir), Box::new(on_ready), Box::pin(stop));
+    let running = node::run(env, start_of(dir), Default::default(), on_ready, stop);
     runtime.block_on(running).expect("it stops cleanly");
 }
 

@@ -93,7 +93,7 @@ pub async fn run_with_gauges(
     let serving = env.clone();
     let reloads = lifting.or(start_reloads(&env, plan, host)?);
     let supervisor = Supervisor { reloads, gauges, ..Supervisor::default() };
-    node::run_supervised(env, start, supervisor, |_ready| serving.set_serving(), stop)
+    node::run(env, start, supervisor, |_ready| serving.set_serving(), stop)
         .await
         .map_err(|error| error.to_string())
 }

@@ -183,7 +183,7 @@ async fn run_node(env: SimEnv, host: usize, nodes: usize) -> Outcome {
     let stop = env.stop_requested();
     let serving = env.clone();
     let on_ready = |_| serving.set_serving();
-    let ended = node::run_supervised(env, start, Supervisor::default(), on_ready, stop).await;
+    let ended = node::run(env, start, Supervisor::default(), on_ready, stop).await;
     ended.map_err(|error| error.to_string())
 }
 

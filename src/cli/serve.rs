@@ -102,8 +102,7 @@ pub fn run(arguments: &Arguments) -> Result<(), Failure> {
         let web = supervisor.web_addresses();
         let on_ready = move |ready: Ready| announce(&ready, web(), node, &data_dirs, arguments);
         let stop = first_signal(stop, start.shutdown_grace);
-        let (on_ready, stop) = (Box::new(on_ready), Box::pin(stop));
-        ottla_server::run_supervised_node(env, start, supervisor, on_ready, stop)
+        ottla_server::node::run(env, start, supervisor, on_ready, stop)
             .await
             .map_err(node_failure)?;
         arguments.ports_file.iter().for_each(|path| ports::remove(path));

@@ -57,11 +57,12 @@ impl Broker {
         let env = TokioEnv::new(Handle::current());
         let (ready, is_ready) = oneshot::channel();
         let on_ready = Box::new(|told| drop(ready.send(told)));
-        let node = ottla_server::run_node(
+        let node = ottla_server::node::run(
             env.clone(),
             start.unwrap(),
+            Default::default(),
             on_ready,
-            Box::pin(std::future::pending()),
+            std::future::pending(),
         );
         env.spawn("node", async move { node.await.unwrap() });
         let address = is_ready.await.unwrap().bound[0].1.to_string();

@@ -21,9 +21,8 @@
 //! `api/console` serves them on this broker or on another one, and `api/console/scan` is one step
 //! of a search.
 //!
-//! **`embed`** has [`Node`] and [`Cluster`], and `run_node`, through which the binary and the tests
-//! start a node. `embed/process` is one run of a node, and `embed/resources` has its ports and its
-//! directory.
+//! **`embed`** has [`Node`] and [`Cluster`]. `embed/process` is one run of a node, and
+//! `embed/resources` has its ports and its directory.
 //!
 //! ## A restart
 //!
@@ -66,4 +65,3 @@ pub use embed::{
     error::Error,
     node::{Node, NodeBuilder},
 };
-pub use embed::{run_node, run_supervised_node};

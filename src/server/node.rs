@@ -122,21 +122,11 @@ fn advice(error: &driver::StartError) -> &'static str {
 }
 
 /// Runs a node until `stop` is ready, or until it cannot continue.
-pub async fn run<E: Env>(
-    env: E,
-    start: StartupConfig,
-    on_ready: impl FnOnce(Ready),
-    stop: impl Future<Output = ()>,
-) -> Result<(), RunError> {
-    run_supervised(env, start, Supervisor::default(), on_ready, stop).await
-}
-
-/// As `run`, for a program that looks after the node while it runs.
 ///
 /// Only this function is generated in the caller's crate. `on_ready` and `stop` stay in it, because they need not be
 /// `Send`.
-pub async fn run_supervised<E: Env>(
-    env: E,
+pub async fn run(
+    env: impl Env,
     start: StartupConfig,
     supervisor: Supervisor,
     on_ready: impl FnOnce(Ready),

@@ -14,7 +14,6 @@ use ottla_os::embedded::EmbeddedRuntime;
 use tokio::sync::oneshot;
 
 use super::error::Error;
-use super::run_supervised_node;
 use crate::monitor::{Supervisor, WebAddresses};
 use crate::node::Ready;
 
@@ -109,7 +108,7 @@ fn live(
         }
     });
     // As a task, it ends with all other tasks at a kill, and has no chance to clean up before.
-    let running = run_supervised_node(runtime.env(), start, supervisor, on_ready, stop);
+    let running = crate::node::run(runtime.env(), start, supervisor, on_ready, stop);
     let (end, ended) = oneshot::channel();
     runtime.env().spawn("node", async move { drop(end.send(running.await)) });
     runtime.handle().block_on(async {

@@ -13,7 +13,6 @@ use ottla_protocol::records::build::NewRecord;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use super::run_node;
 use super::settings::Settings;
 use crate::node::Ready;
 
@@ -29,7 +28,8 @@ async fn append_and_read(dir: &Path, value: Bytes, count: usize) -> Vec<Bytes> {
     let (stop, stopped) = oneshot::channel::<()>();
     let on_ready = Box::new(|addresses| drop(ready.send(addresses)));
     let on_stop = Box::pin(async { stopped.await.unwrap() });
-    let node = tokio::spawn(run_node(env.clone(), start, on_ready, on_stop));
+    let node =
+        tokio::spawn(crate::node::run(env.clone(), start, Default::default(), on_ready, on_stop));
 
     let port = is_ready.await.unwrap().bound[0].1.port();
     let bootstrap = vec![("127.0.0.1".to_owned(), port)];

@@ -51,7 +51,7 @@ impl Node {
     pub fn try_start(dir: &Path, options: &[(&str, &str)]) -> Result<Node, RunError> {
         let start = configured(dir, options);
         Node::launch(|runtime, ready, stop| {
-            ottla_server::run_node(TokioEnv::new(runtime), start, ready, stop)
+            Box::pin(node::run(TokioEnv::new(runtime), start, Default::default(), ready, stop))
         })
     }
 
@@ -60,7 +60,9 @@ impl Node {
         env: impl FnOnce(Handle) -> E,
         start: StartupConfig,
     ) -> Result<Node, RunError> {
-        Node::launch(|runtime, ready, stop| Box::pin(node::run(env(runtime), start, ready, stop)))
+        Node::launch(|runtime, ready, stop| {
+            Box::pin(node::run(env(runtime), start, Default::default(), ready, stop))
+        })
     }
 
     fn launch(

@@ -162,7 +162,8 @@ impl Cluster {
             if let Some(first) = first {
                 format::format(&env.erased(), &start, &first).await.expect("the disk is good");
             }
-            let node = node::run(env, start, |told| drop(ready.send(told)), stop);
+            let node =
+                node::run(env, start, Default::default(), |told| drop(ready.send(told)), stop);
             let _ = ended.send(node.await.inspect_err(|error| eprintln!("node {id}: {error}")));
         });
         let ready = Some(is_ready);

@@ -63,8 +63,13 @@ fn a_twin_of_the_active_controller_ends_and_says_why() {
         cluster.options =
             vec![("listeners", listeners), ("controller.quorum.restart.wait.ms", "0")];
         let env = cluster.env.with_disk(empty_disk());
-        let twin =
-            node::run(env, cluster.config(id), |_| panic!("it serves"), std::future::pending());
+        let twin = node::run(
+            env,
+            cluster.config(id),
+            Default::default(),
+            |_| panic!("it serves"),
+            std::future::pending(),
+        );
         let ended = timeout(6 * PATIENCE, Box::pin(twin)).await.expect("it ends");
         let line = ended.unwrap_err().to_string();
         assert!(line.starts_with(&format!("another running process has node.id={id}")), "{line}");
