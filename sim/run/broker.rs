@@ -186,7 +186,7 @@ pub fn addresses(plan: &Plan) -> Vec<(String, u16)> {
 /// The store of the first cluster, as a command opens it.
 pub fn source(env: &DynEnv, plan: &Plan) -> Result<Bucket, String> {
     let start = settings(plan, 0)?;
-    Bucket::open(env, STORE_URL, &start.config, &start.layers).map_err(|error| error.to_string())
+    Bucket::open(env, STORE_URL, &start.config).map_err(|error| error.to_string())
 }
 
 /// The options of the listeners for the metrics, the console and the registry.

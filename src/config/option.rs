@@ -344,7 +344,7 @@ impl fmt::Display for Kind {
 macro_rules! options {
     (
         $(#[$meta:meta])*
-        pub struct $config:ident in $table:ident $(, with [$($extra:expr),+ $(,)?])?;
+        pub struct $config:ident in $table:ident;
         $(
             $(#[doc = $doc:literal])+
             $field:ident: $type:ty = $default:literal $(instead of $kafka:literal)? in $range:expr,
@@ -372,7 +372,6 @@ macro_rules! options {
                 $( .broker_name($broker) )?
                 .doc(concat!($($doc),+)),
             )+
-            $($($extra,)+)?
         ];
 
         impl $config {

@@ -4,7 +4,6 @@ pub mod broker;
 pub mod client_metrics;
 pub mod group;
 pub mod quota;
-pub mod safeguards;
 pub mod sasl;
 pub mod stored;
 pub mod tls;

@@ -24,7 +24,6 @@ use ottla_client::pool::Address;
 use ottla_client::security::ClientSecurity;
 use ottla_config::option::find;
 use ottla_config::tables::broker::BrokerConfig;
-use ottla_config::tables::safeguards::Safeguards;
 use ottla_config::tables::topic::{TOPIC_OPTIONS, inherited};
 use ottla_metadata::authorizer::{Authorizer, Policy};
 use ottla_metadata::credentials::Credentials;
@@ -301,13 +300,11 @@ pub async fn format_with(
 
 pub fn quorum_options(options: &Options) -> driver::Options {
     let me = ReplicaKey { id: options.settings.node, directory: Some(options.directory_id) };
-    let restart_wait_ms =
-        Safeguards::of(&options.settings.layers).controller_quorum_restart_wait_ms;
     let config =
         BrokerConfig::resolve(&options.settings.layers).expect("the start has checked the options");
     driver::Options {
         security: options.security.clone(),
-        restart_wait: Duration::from_millis(restart_wait_ms as u64),
+        restart_wait: Duration::from_millis(config.controller_quorum_restart_wait_ms as u64),
         listener: config.controller_listener_names.first().cloned().unwrap_or_default(),
         metadata_dir: options.metadata_dir.clone(),
         me,

@@ -13,7 +13,7 @@ pub const RESTORE_EPOCH_JUMP: i32 = 10_000;
 
 impl MetadataImage {
     pub fn backup_exclude_topics(&self) -> Option<&str> {
-        self.cluster_option(EXCLUDED_TOPICS.name)
+        self.cluster_option(EXCLUDED_TOPICS)
     }
 
     /// Groups, transactions and the schema registry need their topics, so no pattern excludes those.
@@ -24,11 +24,11 @@ impl MetadataImage {
     }
 
     pub fn object_store_compare_records(&self) -> bool {
-        self.cluster_option(COMPARE_RECORDS.name).is_some_and(is_true)
+        self.cluster_option(COMPARE_RECORDS).is_some_and(is_true)
     }
 
     pub fn restore_id(&self) -> Option<&str> {
-        self.cluster_option(RESTORE_ID.name)
+        self.cluster_option(RESTORE_ID)
     }
 
     pub fn restore_producer_id_min(&self) -> i64 {
@@ -37,11 +37,11 @@ impl MetadataImage {
 
     /// The next producer id as the restore has left it.
     pub fn restored_producer_id(&self) -> Option<i64> {
-        self.cluster_option(RESTORE_PRODUCER_ID_MIN.name)?.parse().ok()
+        self.cluster_option(RESTORE_PRODUCER_ID_MIN)?.parse().ok()
     }
 
     pub fn restore_source_urls(&self) -> impl Iterator<Item = &str> {
-        self.cluster_option(RESTORE_SOURCES.name).into_iter().flat_map(|list| list.split(", "))
+        self.cluster_option(RESTORE_SOURCES).into_iter().flat_map(|list| list.split(", "))
     }
 
     pub fn is_retention_paused(&self) -> bool {

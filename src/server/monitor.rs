@@ -166,7 +166,7 @@ impl Monitor {
         start: &StartupConfig,
         stores: &Arc<NodeTls>,
     ) -> Result<(), ListenError> {
-        let HttpListener::On { at, is_tls } = start.layers.schema_registry_listener() else {
+        let HttpListener::On { at, is_tls } = start.config.schema_registry_listener.clone() else {
             return Ok(());
         };
         let at = Endpoint { listener: REGISTRY_NAME.to_owned(), ..at };

@@ -103,7 +103,7 @@ async fn write_directories(
     let (env, config) = (&reader.bucket.env, &start.config);
     let (disk, paths, node) = (env.disk(), startup::paths(config), NodeId(config.node_id));
     paths.iter().try_for_each(|path| check_empty(disk, path))?;
-    let own = Bucket::of_node(env, config, &start.layers)?;
+    let own = Bucket::of_node(env, config)?;
     let sources: Vec<&str> =
         reader.image.restore_source_urls().chain([reader.bucket.url()]).collect();
     let lifetimes = lifetimes_to_store(reader, start)?;

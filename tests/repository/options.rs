@@ -89,6 +89,7 @@ fn broker_options_are_kafkas() {
         "http.listener",
         "log.retention.time.paused",
         "metrics.series.max",
+        "metrics.readers",
         // Kafka has it, and does not describe it.
         "share.coordinator.state.topic.prune.interval.ms",
     ];

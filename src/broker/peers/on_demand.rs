@@ -122,7 +122,7 @@ impl OnDemandTopics {
                 group::TOPIC => config.offsets_topic_replication_factor,
                 transaction::TOPIC => config.transaction_state_log_replication_factor,
                 share::TOPIC => config.share_coordinator_state_topic_replication_factor,
-                _ => layers.schema_registry_replication_factor(),
+                _ => config.schema_registry_replication_factor as i16,
             };
         }
 

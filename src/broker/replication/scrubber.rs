@@ -12,7 +12,6 @@ use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::limits::bound::Bound;
 use ottla_base::types::{Offset, TopicIdPartition};
-use ottla_config::tables::safeguards::Safeguards;
 use ottla_storage::directory::LogDirectory;
 use ottla_storage::directory::metadata_offset::scrub_pass::ScrubPass;
 use ottla_storage::partition::Partition;
@@ -43,7 +42,8 @@ struct PlannedLog {
 
 /// Starts a task for each directory.
 pub(crate) fn start(cluster: &Arc<ClusterView>, storage: &Arc<Storage>) {
-    let options = Safeguards::of(&cluster.settings().layers);
+    let settings = cluster.settings();
+    let options = &settings.config;
     if options.log_scrub_interval_ms == 0 {
         return;
     }

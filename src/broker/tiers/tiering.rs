@@ -183,9 +183,7 @@ impl Tiering {
             storage: storage.clone(),
             cluster_id: cluster_id.to_owned(),
             // An error has stopped the start already.
-            bucket: Bucket::of_node(&cluster.env, config, &cluster.settings().layers)
-                .ok()
-                .flatten(),
+            bucket: Bucket::of_node(&cluster.env, config).ok().flatten(),
             state: Mutex::new(TieringState {
                 attached: Err(TierError::Slow),
                 writable: Err(TierError::Slow),
@@ -407,7 +405,7 @@ impl Tiering {
     }
 
     fn quarantine_time(&self) -> Duration {
-        Duration::from_millis(self.cluster.settings().layers.object_store_quarantine_ms())
+        Duration::from_millis(self.cluster.settings().config.object_store_quarantine_ms as u64)
     }
 
     fn interval(&self) -> Duration {

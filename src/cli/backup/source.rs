@@ -58,9 +58,8 @@ pub fn choice_failure(error: ChoiceError) -> Failure {
 
 impl Store {
     pub async fn open(&self, env: &TokioEnv, start: &StartupConfig) -> Result<Points, Failure> {
-        let bucket =
-            Bucket::open(&DynEnv::new(env.clone()), &self.from.0, &start.config, &start.layers)
-                .map_err(|error| Failure::Config(vec![error.to_string()]))?;
+        let bucket = Bucket::open(&DynEnv::new(env.clone()), &self.from.0, &start.config)
+            .map_err(|error| Failure::Config(vec![error.to_string()]))?;
         Points::open(bucket).await.map_err(store_failure)
     }
 }

@@ -115,7 +115,7 @@ impl StartupConfig {
             .http_listener
             .clone()
             .into_iter()
-            .chain([self.layers.schema_registry_listener()])
+            .chain([self.config.schema_registry_listener.clone()])
     }
 
     /// The listeners of the console and of the schema registry have the same stores.

@@ -3,13 +3,15 @@
 //! A key is listed here only if it has an effect, so every field is read outside this module. Kafka's other
 //! keys are in `unsupported.rs` and `stored.rs`.
 
-use super::safeguards::{SAFEGUARDS, Safeguards};
 use super::topic::RATIO;
 use crate::layers::{ConfigError, Layers};
 use crate::option::{Range, any, at_least, between, options};
 use crate::values::authorizer::{AuthorizerClass, SuperUsers};
 use crate::values::http::HttpListener;
-use crate::values::store::{CredentialSource, SecretKey, StoreEndpoint, StoreUrl};
+use crate::values::schemas::RegistryUrl;
+use crate::values::store::{
+    AccessKeyId, CredentialSource, Region, SecretKey, StoreEndpoint, StoreUrl, TopicPatterns,
+};
 use crate::values::{
     AssignorNames, CleanupPolicy, CompressionType, ConnectionLimits, GroupMigration,
     ReplicaSelector, TimestampType,
@@ -21,30 +23,7 @@ const GZIP_LEVELS: Range = Range::IntOr { min: 1, max: 9, or: -1 };
 
 options! {
     /// The options of one node.
-    pub struct BrokerConfig in BROKER_OPTIONS, with [
-        SAFEGUARDS[0],
-        SAFEGUARDS[1],
-        SAFEGUARDS[2],
-        crate::values::schemas::OF_BROKERS[0],
-        crate::values::schemas::OF_BROKERS[1],
-        crate::values::schemas::OF_BROKERS[2],
-        crate::values::store::QUARANTINE_MS,
-        crate::values::store::CHECK_BYTES,
-        crate::values::store::MERGE_SEGMENTS,
-        crate::values::store::PAGE_SEGMENTS,
-        crate::values::store::THIN_AFTER_MS,
-        crate::values::store::THIN_INTERVAL_MS,
-        crate::values::store::COMPARE_RECORDS,
-        crate::values::store::EXCLUDED_TOPICS,
-        crate::values::store::RESTORE_ID,
-        crate::values::store::RESTORE_PRODUCER_ID_MIN,
-        crate::values::store::RESTORE_SOURCES,
-        crate::values::store::SOURCE_ENDPOINT,
-        crate::values::store::SOURCE_REGION,
-        crate::values::store::SOURCE_CREDENTIALS,
-        crate::values::store::SOURCE_KEY_ID,
-        crate::values::store::SOURCE_SECRET,
-    ];
+    pub struct BrokerConfig in BROKER_OPTIONS;
 
     /// The id of this node in its cluster. It is stored in the data directory.
     node_id: i32 = "1" instead of "none" in at_least(0), "node.id", ReadOnly;
@@ -81,6 +60,10 @@ options! {
     /// Where the console, /metrics, /livez and /readyz are served: HOST:PORT, https://HOST:PORT, or off. If it is not set,
     /// the binary uses 127.0.0.1:8092 when that is free, and an embedded node has no such listener.
     http_listener: Option<HttpListener> = "null" in any(), "http.listener", ReadOnly;
+    /// The principals that may read /metrics without Describe on the cluster, with semicolons
+    /// between them. With User:ANONYMOUS among them, it needs no login.
+    metrics_readers: Option<SuperUsers> = "null" in any(),
+        "metrics.readers", ReadOnly;
     /// Whether the HTTP listener serves the web console.
     console_enable: bool = "true" in any(), "console.enable", ReadOnly;
     /// Whether the web console refuses all changes, whatever its user may do.
@@ -738,12 +721,100 @@ options! {
     /// How long the metadata log is kept after a snapshot.
     metadata_max_retention_ms: i64 = "604800000" in at_least(-1),
         "metadata.max.retention.ms", ReadOnly;
+
+    /// How long a majority of controllers that have all just restarted waits for the absent ones before it elects a
+    /// leader. One of them may have an old copy of its disk. 0 turns this off.
+    controller_quorum_restart_wait_ms: i64 = "45000" in at_least(0),
+        "controller.quorum.restart.wait.ms", ReadOnly;
+    /// How often the scrubber begins to check all segments for corrupt batches. An interrupted
+    /// check resumes within ten minutes of a restart. 0 turns scrubbing off.
+    log_scrub_interval_ms: i64 = "604800000" in at_least(0), "log.scrub.interval.ms", ReadOnly;
+    /// The most bytes in a second that the scrubber reads in each log directory, while it checks
+    /// segments for corrupt batches.
+    log_scrub_io_max_bytes_per_second: i64 = "4194304" in at_least(1),
+        "log.scrub.io.max.bytes.per.second", ReadOnly;
+
+    /// Where this node serves the REST API of the schema registry: HOST:PORT, https://HOST:PORT, or
+    /// off.
+    schema_registry_listener: HttpListener = "off" in any(),
+        "schema.registry.listener", ReadOnly;
+    /// The replication factor of the schema registry's topic `_schemas`, which is created with the
+    /// first schema. If it is not set, a cluster of fewer than three brokers has one replica on
+    /// each.
+    schema_registry_replication_factor: i32 = "3" in between(1, i16::MAX as i64),
+        "schema.registry.replication.factor", ReadOnly;
+    /// Another schema registry, from which the console and validation take their schemas:
+    /// https://USER:PASSWORD@HOST:PORT.
+    schema_registry_external_url: Option<RegistryUrl> = "null" in any(),
+        "schema.registry.external.url", ReadOnly;
+
+    /// How long a broker waits before it deletes an unused object from the object store, if no
+    /// retention or deletion explains why the object is unused.
+    object_store_quarantine_ms: i64 = "259200000" in at_least(1000),
+        "object.store.quarantine.ms", ReadOnly;
+    /// About how many bytes of uploaded segments a broker may read back in each
+    /// object.store.sweep.interval.ms, to find corrupt ones. It checks a partition once in 24 such
+    /// intervals. One broker also reads as many bytes of the backup's newest records.
+    object_store_check_bytes: i64 = "67108864" in at_least(0),
+        "object.store.check.bytes", ReadOnly;
+    /// How many consecutive small segments in the object store are merged into one. With 0 no
+    /// segments are merged.
+    object_store_merge_segments: i32 = "16" in Range::IntOr { min: 2, max: 256, or: 0 },
+        "object.store.merge.segments", ReadOnly;
+    /// A manifest lists a partition's segments in the object store. Entries that only restore
+    /// points need move out of it into separate objects, called pages, with this many entries each.
+    /// With 0 all entries return to the manifest.
+    object_store_page_segments: i32 = "64" in Range::IntOr { min: 1, max: 4096, or: 0 },
+        "object.store.page.segments", ReadOnly;
+    /// Of the restore points above this age, only one for each backup.thin.interval.ms is kept, if
+    /// all running brokers have this option. With -1 all points are kept.
+    backup_thin_after_ms: i64 = "-1" in Range::IntOr { min: 1000, max: i64::MAX, or: -1 },
+        "backup.thin.after.ms", ReadOnly;
+    /// Of the restore points older than backup.thin.after.ms, the first one in each interval of
+    /// this length is kept.
+    backup_thin_interval_ms: i64 = "3600000" in at_least(1000),
+        "backup.thin.interval.ms", ReadOnly;
+    /// Whether each new leader compares its records with those in the object store, and not only
+    /// their leader epochs. The cluster sets this after `ottla backup repair
+    /// --accept-older-cluster`.
+    object_store_compare_records: bool = "false" in any(),
+        "object.store.compare.records", ClusterWide;
+    /// The topics whose records the backup leaves out, with commas between them. A name may have
+    /// one *. Set it for all brokers, at run time.
+    backup_exclude_topics: Option<TopicPatterns> = "null" in any(),
+        "backup.exclude.topics", ClusterWide;
+    /// Identifies the restore that created this cluster; `ottla restore` sets it. A node that was
+    /// restored from another point, or with other flags, does not start.
+    restore_id: Option<String> = "null" in any(),
+        "restore.id", ClusterWide;
+    /// The lowest producer id of a restored cluster; `ottla restore` sets it. Transactional
+    /// producers with lower ids belong to the old cluster, and are fenced.
+    restore_producer_id_min: i64 = "0" in at_least(0),
+        "restore.producer.id.min", ClusterWide;
+    /// The old object stores from which a restored cluster still copies records. `ottla restore`
+    /// sets this, and the cluster removes it when all records are copied.
+    restore_source_urls: Option<String> = "null" in any(),
+        "restore.source.urls", ClusterWide;
+    /// In place of object.store.endpoint, for the store that a cluster is restored from.
+    restore_source_endpoint: Option<StoreEndpoint> = "null" in any(),
+        "restore.source.endpoint", ReadOnly;
+    /// In place of object.store.region, for the store that a cluster is restored from.
+    restore_source_region: Option<Region> = "null" in any(),
+        "restore.source.region", ReadOnly;
+    /// In place of object.store.credentials, for the store that a cluster is restored from.
+    restore_source_credentials: Option<CredentialSource> = "null" in any(),
+        "restore.source.credentials", ReadOnly;
+    /// In place of object.store.access.key.id, for the store that a cluster is restored from.
+    restore_source_access_key_id: Option<AccessKeyId> = "null" in any(),
+        "restore.source.access.key.id", ReadOnly;
+    /// In place of object.store.secret.access.key, for the store that a cluster is restored from.
+    restore_source_secret_access_key: Option<SecretKey> = "null" in any(),
+        "restore.source.secret.access.key", ReadOnly;
 }
 
 impl BrokerConfig {
     /// Reads every option through all layers.
     pub fn resolve(layers: &Layers) -> Result<BrokerConfig, ConfigError> {
-        Safeguards::resolve(layers)?;
         BrokerConfig::read(|option| layers.effective(option))
     }
 

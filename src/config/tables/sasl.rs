@@ -8,7 +8,6 @@ pub const JAAS_FILE: &str = "java.security.auth.login.config";
 
 pub const FIRST_USERS: &str = "initial.scram.users";
 pub(crate) const HTTP_CLIENT_LISTENER: &str = "http.client.listener";
-pub(crate) const METRICS_READERS: &str = "metrics.readers";
 
 const fn option(name: &'static str, kind: Kind, default: &'static str, doc: &'static str) -> Opt {
     Opt::new(name, kind, default).doc(doc)
@@ -164,12 +163,6 @@ pub(crate) const LOGIN_OPTIONS: &[Opt] = &[
         Text,
         "null",
         "The Kafka listener whose accounts and TLS requirements also apply to the web console. Default: a listener for clients, and one with a login if there is any. Kafka has no such option.",
-    ),
-    option(
-        METRICS_READERS,
-        Text,
-        "null",
-        "The principals that may read /metrics without Describe on the cluster, with semicolons between them. With User:ANONYMOUS among them, it needs no login. Kafka has no such option.",
     ),
     option(
         FIRST_USERS,

@@ -5,7 +5,6 @@ use crate::layers::Layers;
 use crate::option::{Kind, OptionValue};
 use crate::sources::builder::StartupConfigError;
 use crate::tables::broker::BrokerConfig;
-use crate::tables::sasl::METRICS_READERS;
 
 pub const STANDARD_AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
 
@@ -70,25 +69,12 @@ impl BrokerConfig {
     }
 }
 
-/// The principals that may read the metrics without any other right.
-pub fn metrics_readers(layers: &Layers) -> SuperUsers {
-    SuperUsers::parse(layers.startup(METRICS_READERS).map_or("", |setting| &setting.value))
-}
-
 /// Returns the warnings.
 pub(crate) fn check(
     config: &BrokerConfig,
     layers: &Layers,
     listeners: &Listeners,
 ) -> Result<Vec<String>, StartupConfigError> {
-    if let Some(setting) = layers.startup(METRICS_READERS) {
-        SuperUsers::check_text(&setting.value).map_err(|problem| StartupConfigError::Unusable {
-            name: METRICS_READERS.to_owned(),
-            origin: setting.origin.clone(),
-            problem,
-        })?;
-    }
-
     let mut warnings = Vec::new();
     if !config.authorizer_class_name.is_set {
         return check_without_authorizer(config, layers).map(|()| warnings);

@@ -1,9 +1,9 @@
 //! The options of the schema registry, and those by which a topic demands schemas.
 
-use super::http::HttpListener;
+use std::fmt;
+
 use super::replicas::{FULL_FACTOR, MIN_ISR};
-use crate::layers::Layers;
-use crate::option::{Dynamic, Kind, Opt, OptionValue, between};
+use crate::option::{Dynamic, Kind, Opt, OptionValue};
 
 /// The topic with the state of the registry.
 pub const TOPIC: &str = "_schemas";
@@ -35,18 +35,6 @@ const STRATEGIES: &[&str] = &[
     "io.confluent.kafka.serializers.subject.TopicNameStrategy",
     "io.confluent.kafka.serializers.subject.RecordNameStrategy",
     "io.confluent.kafka.serializers.subject.TopicRecordNameStrategy",
-];
-
-pub(crate) const OF_BROKERS: [Opt; 3] = [
-    Opt::new(LISTENER, Kind::String, "off")
-        .verify(HttpListener::check_text)
-        .doc("Where this node serves the REST API of the schema registry: HOST:PORT, https://HOST:PORT, or off."),
-    Opt::new(REPLICATION_FACTOR, Kind::Int, "3")
-        .range(between(1, i16::MAX as i64))
-        .doc("The replication factor of the schema registry's topic `_schemas`, which is created with the first schema. If it is not set, a cluster of fewer than three brokers has one replica on each."),
-    Opt::new(EXTERNAL_URL, Kind::Password, "null")
-        .verify(check_url)
-        .doc("Another schema registry, from which the console and validation take their schemas: https://USER:PASSWORD@HOST:PORT."),
 ];
 
 /// Kafka has none of these, so a topic shows them only if they are set.
@@ -132,25 +120,27 @@ impl SchemaRules {
     }
 }
 
-impl Layers {
-    pub fn schema_registry_listener(&self) -> HttpListener {
-        let text = self.effective(&OF_BROKERS[0]).ok().flatten();
-        text.and_then(|text| HttpListener::parse(&text)).unwrap_or(HttpListener::Off)
+/// The address of another schema registry, which may have a password in it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct RegistryUrl(pub String);
+
+impl OptionValue for RegistryUrl {
+    const KIND: Kind = Kind::Password;
+
+    fn check_text(text: &str) -> Result<(), String> {
+        match ["http://", "https://"].iter().any(|scheme| text.starts_with(scheme)) {
+            true => Ok(()),
+            false => Err("Write a URL that begins with https:// or http://".to_owned()),
+        }
     }
 
-    pub fn schema_registry_replication_factor(&self) -> i16 {
-        let text = self.effective(&OF_BROKERS[1]).ok().flatten();
-        text.and_then(|text| text.parse().ok()).expect("the start has checked it")
-    }
-
-    pub fn schema_registry_external_url(&self) -> Option<String> {
-        self.effective(&OF_BROKERS[2]).ok().flatten()
+    fn from_text(text: Option<&str>) -> Option<RegistryUrl> {
+        Some(RegistryUrl(text?.to_owned()))
     }
 }
 
-fn check_url(text: &str) -> Result<(), String> {
-    match ["http://", "https://"].iter().any(|scheme| text.starts_with(scheme)) {
-        true => Ok(()),
-        false => Err("Write a URL that begins with https:// or http://".to_owned()),
+impl fmt::Debug for RegistryUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("[hidden]")
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::layers::Layers;
-use crate::option::{Dynamic, Kind, Opt, OptionValue, Range, at_least};
+use crate::option::{Kind, OptionValue};
 use crate::tables::broker::BrokerConfig;
 use crate::tables::topic::TopicConfig;
 
@@ -12,133 +12,25 @@ use crate::tables::topic::TopicConfig;
 pub const STORE_ID: &str = "object.store.id";
 pub const TIERED: &str = "remote.storage.enable";
 pub const RETENTION_PAUSED: &str = "log.retention.time.paused";
+pub const EXCLUDED_TOPICS: &str = "backup.exclude.topics";
+pub const COMPARE_RECORDS: &str = "object.store.compare.records";
+pub const RESTORE_ID: &str = "restore.id";
+pub const RESTORE_PRODUCER_ID_MIN: &str = "restore.producer.id.min";
+pub const RESTORE_SOURCES: &str = "restore.source.urls";
 /// A local retention with this value is the total one.
 const AS_TOTAL: i64 = -2;
 const NO_REGION: &str = "write a name such as eu-west-1";
 const NO_KEY_ID: &str = "it is no id of a key";
 
-pub(crate) const QUARANTINE_MS: Opt = Opt::new("object.store.quarantine.ms", Kind::Long, "259200000")
-    .range(at_least(1000))
-    .doc("How long a broker waits before it deletes an unused object from the object store, if no retention or deletion explains why the object is unused.");
-pub(crate) const CHECK_BYTES: Opt = Opt::new("object.store.check.bytes", Kind::Long, "67108864")
-    .range(at_least(0))
-    .doc("About how many bytes of uploaded segments a broker may read back in each object.store.sweep.interval.ms, to find corrupt ones. It checks a partition once in 24 such intervals. One broker also reads as many bytes of the backup's newest records.");
-pub(crate) const MERGE_SEGMENTS: Opt = Opt::new("object.store.merge.segments", Kind::Int, "16")
-    .range(Range::IntOr { min: 2, max: 256, or: 0 })
-    .doc("How many consecutive small segments in the object store are merged into one. With 0 no segments are merged.");
-pub(crate) const PAGE_SEGMENTS: Opt = Opt::new("object.store.page.segments", Kind::Int, "64")
-    .range(Range::IntOr { min: 1, max: 4096, or: 0 })
-    .doc("A manifest lists a partition's segments in the object store. Entries that only restore points need move out of it into separate objects, called pages, with this many entries each. With 0 all entries return to the manifest.");
-pub(crate) const THIN_AFTER_MS: Opt = Opt::new("backup.thin.after.ms", Kind::Long, "-1")
-    .range(Range::IntOr { min: 1000, max: i64::MAX, or: -1 })
-    .doc("Of the restore points above this age, only one for each backup.thin.interval.ms is kept, if all running brokers have this option. With -1 all points are kept.");
-pub(crate) const THIN_INTERVAL_MS: Opt = Opt::new("backup.thin.interval.ms", Kind::Long, "3600000")
-    .range(at_least(1000))
-    .doc("Of the restore points older than backup.thin.after.ms, the first one in each interval of this length is kept.");
-pub const EXCLUDED_TOPICS: Opt = Opt::new("backup.exclude.topics", Kind::String, "null")
-    .verify(check_patterns)
-    .dynamic(Dynamic::ClusterWide)
-    .doc("The topics whose records the backup leaves out, with commas between them. A name may have one *. Set it for all brokers, at run time.");
-pub const COMPARE_RECORDS: Opt = Opt::new("object.store.compare.records", Kind::Boolean, "false")
-    .dynamic(Dynamic::ClusterWide)
-    .doc("Whether each new leader compares its records with those in the object store, and not only their leader epochs. The cluster sets this after `ottla backup repair --accept-older-cluster`.");
-pub const RESTORE_ID: Opt = Opt::new("restore.id", Kind::String, "null")
-    .dynamic(Dynamic::ClusterWide)
-    .doc("Identifies the restore that created this cluster; `ottla restore` sets it. A node that was restored from another point, or with other flags, does not start.");
-pub const RESTORE_PRODUCER_ID_MIN: Opt = Opt::new("restore.producer.id.min", Kind::Long, "0")
-    .range(at_least(0))
-    .dynamic(Dynamic::ClusterWide)
-    .doc("The lowest producer id of a restored cluster; `ottla restore` sets it. Transactional producers with lower ids belong to the old cluster, and are fenced.");
-pub const RESTORE_SOURCES: Opt = Opt::new("restore.source.urls", Kind::String, "null")
-    .dynamic(Dynamic::ClusterWide)
-    .doc("The old object stores from which a restored cluster still copies records. `ottla restore` sets this, and the cluster removes it when all records are copied.");
-pub(crate) const SOURCE_ENDPOINT: Opt = Opt::new("restore.source.endpoint", Kind::String, "null")
-    .verify(StoreEndpoint::check_text)
-    .doc("In place of object.store.endpoint, for the store that a cluster is restored from.");
-pub(crate) const SOURCE_REGION: Opt = Opt::new("restore.source.region", Kind::String, "null")
-    .verify(check_region)
-    .doc("In place of object.store.region, for the store that a cluster is restored from.");
-pub(crate) const SOURCE_CREDENTIALS: Opt =
-    Opt::new("restore.source.credentials", Kind::String, "null")
-        .words(CredentialSource::WORDS)
-        .doc(
-            "In place of object.store.credentials, for the store that a cluster is restored from.",
-        );
-pub(crate) const SOURCE_KEY_ID: Opt =
-    Opt::new("restore.source.access.key.id", Kind::String, "null").verify(check_key_id).doc(
-        "In place of object.store.access.key.id, for the store that a cluster is restored from.",
-    );
-pub(crate) const SOURCE_SECRET: Opt = Opt::new(
-    "restore.source.secret.access.key",
-    Kind::Password,
-    "null",
-)
-.doc("In place of object.store.secret.access.key, for the store that a cluster is restored from.");
-
 /// What a cluster notes about itself. It is no choice of a user.
 pub const CLUSTER_FACTS: [&str; 6] = [
     super::replicas::MIN_ISR_OF_FILES,
     STORE_ID,
-    COMPARE_RECORDS.name,
-    RESTORE_ID.name,
-    RESTORE_PRODUCER_ID_MIN.name,
-    RESTORE_SOURCES.name,
+    COMPARE_RECORDS,
+    RESTORE_ID,
+    RESTORE_PRODUCER_ID_MIN,
+    RESTORE_SOURCES,
 ];
-
-impl Layers {
-    pub fn object_store_quarantine_ms(&self) -> u64 {
-        self.store_number(&QUARANTINE_MS)
-    }
-
-    pub fn object_store_check_bytes(&self) -> u64 {
-        self.store_number(&CHECK_BYTES)
-    }
-
-    pub fn object_store_merge_segments(&self) -> usize {
-        self.store_number(&MERGE_SEGMENTS) as usize
-    }
-
-    pub fn object_store_page_segments(&self) -> usize {
-        self.store_number(&PAGE_SEGMENTS) as usize
-    }
-
-    pub fn backup_thin_after_ms(&self) -> Option<i64> {
-        self.store_value::<i64>(&THIN_AFTER_MS).filter(|ms| *ms >= 0)
-    }
-
-    pub fn backup_thin_interval_ms(&self) -> i64 {
-        self.store_number(&THIN_INTERVAL_MS) as i64
-    }
-
-    pub fn restore_source_endpoint(&self) -> Option<StoreEndpoint> {
-        self.store_value(&SOURCE_ENDPOINT)
-    }
-
-    pub fn restore_source_region(&self) -> Option<String> {
-        self.store_value(&SOURCE_REGION)
-    }
-
-    pub fn restore_source_credentials(&self) -> Option<CredentialSource> {
-        self.store_value(&SOURCE_CREDENTIALS)
-    }
-
-    pub fn restore_source_access_key_id(&self) -> Option<String> {
-        self.store_value(&SOURCE_KEY_ID)
-    }
-
-    pub fn restore_source_secret_access_key(&self) -> Option<SecretKey> {
-        self.store_value(&SOURCE_SECRET)
-    }
-
-    fn store_number(&self, option: &'static Opt) -> u64 {
-        self.store_value::<i64>(option).expect("the start has checked it") as u64
-    }
-
-    /// `None` if it is not set, and has no default.
-    fn store_value<T: OptionValue>(&self, option: &'static Opt) -> Option<T> {
-        T::from_text(Some(&self.effective(option).ok()??))
-    }
-}
 
 /// Without a slash at the end.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -153,6 +45,16 @@ pub enum CredentialSource {
     Environment,
     Role,
 }
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Region(pub String);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AccessKeyId(pub String);
+
+/// Names of topics with commas between them. Each name may have one `*`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TopicPatterns(pub String);
 
 #[derive(Clone, PartialEq, Eq)]
 pub struct SecretKey(pub String);
@@ -239,6 +141,42 @@ impl OptionValue for CredentialSource {
     }
 }
 
+impl OptionValue for Region {
+    const KIND: Kind = Kind::String;
+
+    fn check_text(text: &str) -> Result<(), String> {
+        check_region(text)
+    }
+
+    fn from_text(text: Option<&str>) -> Option<Region> {
+        Some(Region(text?.to_owned()))
+    }
+}
+
+impl OptionValue for AccessKeyId {
+    const KIND: Kind = Kind::String;
+
+    fn check_text(text: &str) -> Result<(), String> {
+        check_key_id(text)
+    }
+
+    fn from_text(text: Option<&str>) -> Option<AccessKeyId> {
+        Some(AccessKeyId(text?.to_owned()))
+    }
+}
+
+impl OptionValue for TopicPatterns {
+    const KIND: Kind = Kind::String;
+
+    fn check_text(text: &str) -> Result<(), String> {
+        check_patterns(text)
+    }
+
+    fn from_text(text: Option<&str>) -> Option<TopicPatterns> {
+        Some(TopicPatterns(text?.to_owned()))
+    }
+}
+
 impl OptionValue for SecretKey {
     const KIND: Kind = Kind::Password;
 
@@ -274,8 +212,8 @@ pub(crate) fn unusable_option(
             no_store,
         ),
         (
-            layers.startup(EXCLUDED_TOPICS.name).is_some(),
-            EXCLUDED_TOPICS.name,
+            layers.startup(EXCLUDED_TOPICS).is_some(),
+            EXCLUDED_TOPICS,
             "all brokers must agree on it: set it with `ottla config set --all-brokers`",
         ),
         (check_region(&config.object_store_region).is_err(), "object.store.region", NO_REGION),

@@ -8,7 +8,6 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use hyper::StatusCode;
 use ottla_base::metrics::exposition::CONTENT_TYPE;
-use ottla_config::values::authorizer::metrics_readers;
 use ottla_security::acl::Operation;
 use ottla_security::principal::Principal;
 
@@ -64,8 +63,10 @@ impl MetricsGate {
 
     async fn admit(&self, backend: &NodeBackend, request: &Request) -> Result<(), Refusal> {
         let broker = backend.broker();
-        let readers = metrics_readers(&broker.settings().layers);
-        let is_listed = |user: &Principal| readers.0.contains(&user.to_string());
+        let readers = broker.settings().config.metrics_readers.clone();
+        let is_listed = |user: &Principal| {
+            readers.as_ref().is_some_and(|readers| readers.0.contains(&user.to_string()))
+        };
 
         // Without logins the gate would ask for TLS and for the address of a Kafka listener, which
         // protect records. Prometheus needs neither.

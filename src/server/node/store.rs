@@ -18,8 +18,7 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Changes nothing on the disks.
 pub(crate) async fn check(env: &DynEnv, start: &StartupConfig) -> Result<(), RemoteError> {
-    let Some(bucket) =
-        Bucket::of_node(env, &start.config, &start.layers)?.filter(|_| start.membership.is_broker)
+    let Some(bucket) = Bucket::of_node(env, &start.config)?.filter(|_| start.membership.is_broker)
     else {
         return Ok(());
     };

@@ -147,13 +147,13 @@ impl RestoreLayout {
         let mut overrides = self.image.stored_config(&cluster).clone();
         let mut set = |name: &str, value: &str| overrides.insert(name.into(), value.into());
 
-        set(RESTORE_ID.name, &self.id);
-        set(RESTORE_PRODUCER_ID_MIN.name, &self.image.next_producer_id.to_string());
+        set(RESTORE_ID, &self.id);
+        set(RESTORE_PRODUCER_ID_MIN, &self.image.next_producer_id.to_string());
         if config.object_store_url.is_some() {
             set(STORE_ID, &self.id);
         }
         if !self.tiered.is_empty() {
-            set(RESTORE_SOURCES.name, &sources.join(", "));
+            set(RESTORE_SOURCES, &sources.join(", "));
         }
 
         self.image.store_config(cluster, overrides);

@@ -3,7 +3,6 @@
 //! **Invariant.** The keys for a cluster's own store are never sent to another endpoint, or another kind of cloud.
 
 use ottla_base::env::store::{StoreCredentials, StoreOptions};
-use ottla_config::layers::Layers;
 use ottla_config::tables::broker::BrokerConfig;
 use ottla_config::values::store::{CredentialSource, SecretKey, StoreEndpoint};
 
@@ -23,11 +22,11 @@ struct Server {
 }
 
 impl StoreAccess {
-    pub fn new(config: &BrokerConfig, layers: &Layers) -> StoreAccess {
+    pub fn new(config: &BrokerConfig) -> StoreAccess {
         StoreAccess {
             own_url: config.object_store_url.clone().map(|url| url.0),
             region: config.object_store_region.clone(),
-            source_region: layers.restore_source_region(),
+            source_region: config.restore_source_region.clone().map(|region| region.0),
             own: Server {
                 endpoint: config.object_store_endpoint.clone(),
                 credentials: config.object_store_credentials,
@@ -35,12 +34,10 @@ impl StoreAccess {
                 secret: config.object_store_secret_access_key.clone(),
             },
             source: Server {
-                endpoint: layers.restore_source_endpoint(),
-                credentials: layers
-                    .restore_source_credentials()
-                    .unwrap_or(CredentialSource::Options),
-                key_id: layers.restore_source_access_key_id(),
-                secret: layers.restore_source_secret_access_key(),
+                endpoint: config.restore_source_endpoint.clone(),
+                credentials: config.restore_source_credentials.unwrap_or(CredentialSource::Options),
+                key_id: config.restore_source_access_key_id.clone().map(|id| id.0),
+                secret: config.restore_source_secret_access_key.clone(),
             },
         }
     }
@@ -123,7 +120,7 @@ mod tests {
             object_store_secret_access_key: Some(SecretKey("dummy".to_owned())),
             ..BrokerConfig::default()
         };
-        let mut access = StoreAccess::new(&config, &Layers::default());
+        let mut access = StoreAccess::new(&config);
         access.source_region = Some("eu-west-1".to_owned());
 
         let has_keys = ["s3://old", "az://old", "gs://old"]
@@ -140,7 +137,7 @@ mod tests {
             object_store_secret_access_key: Some(SecretKey("dummy".to_owned())),
             ..BrokerConfig::default()
         };
-        let mut access = StoreAccess::new(&config, &Layers::default());
+        let mut access = StoreAccess::new(&config);
         access.source_region = Some("eu-west-1".to_owned());
 
         let options = access.for_named("s3://old");

@@ -14,7 +14,6 @@ use ottla_base::env::store::{
 };
 use ottla_base::limits::bound::Bound;
 use ottla_base::metrics::Counter;
-use ottla_config::layers::Layers;
 use ottla_config::tables::broker::BrokerConfig;
 use tokio::sync::OnceCell;
 
@@ -139,13 +138,8 @@ impl RemoteError {
 
 impl Bucket {
     /// This makes no call.
-    pub fn open(
-        env: &DynEnv,
-        url: &str,
-        config: &BrokerConfig,
-        layers: &Layers,
-    ) -> Result<Bucket, RemoteError> {
-        let mut access = StoreAccess::new(config, layers);
+    pub fn open(env: &DynEnv, url: &str, config: &BrokerConfig) -> Result<Bucket, RemoteError> {
+        let mut access = StoreAccess::new(config);
         let options = Arc::new(access.for_named(url));
         let timeout = Duration::from_millis(config.object_store_request_timeout_ms as u64);
         let (store, (meters, sources)) = (open_store(env, &options)?, Default::default());
@@ -162,16 +156,8 @@ impl Bucket {
     }
 
     /// The store of the node with this configuration, if it has one.
-    pub fn of_node(
-        env: &DynEnv,
-        config: &BrokerConfig,
-        layers: &Layers,
-    ) -> Result<Option<Bucket>, RemoteError> {
-        config
-            .object_store_url
-            .as_ref()
-            .map(|url| Bucket::open(env, &url.0, config, layers))
-            .transpose()
+    pub fn of_node(env: &DynEnv, config: &BrokerConfig) -> Result<Option<Bucket>, RemoteError> {
+        config.object_store_url.as_ref().map(|url| Bucket::open(env, &url.0, config)).transpose()
     }
 
     /// The store that has the objects of a segment with this `source`.

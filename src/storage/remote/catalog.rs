@@ -438,7 +438,7 @@ mod tests {
     fn bucket_in(dir: &tempfile::TempDir) -> Bucket {
         let env = DynEnv::new(TokioEnv::new(tokio::runtime::Handle::current()));
         let url = format!("file://{}", dir.path().display());
-        Bucket::open(&env, &url, &BrokerConfig::default(), &Default::default()).unwrap()
+        Bucket::open(&env, &url, &BrokerConfig::default()).unwrap()
     }
 
     #[tokio::test]

@@ -330,8 +330,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let env = DynEnv::new(TokioEnv::new(tokio::runtime::Handle::current()));
         let url = format!("file://{}", dir.path().display());
-        let bucket =
-            Bucket::open(&env, &url, &BrokerConfig::default(), &Default::default()).unwrap();
+        let bucket = Bucket::open(&env, &url, &BrokerConfig::default()).unwrap();
         let [first, late, kept, last] =
             [point(1, 1, 0, 1), point(3, 1, 2, 3), point(5, 5, 0, 1), point(6, 1, 5, 1)];
         let metadata = StoredMetadata::of(&MetadataImage::default()).to_object();

@@ -8,7 +8,7 @@ use ottla_admin::schemas::web::{self, WebRegistry};
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::erased::DynEnv;
-use ottla_config::values::schemas::{EXTERNAL_URL, TOPIC};
+use ottla_config::values::schemas::{EXTERNAL_URL, RegistryUrl, TOPIC};
 use ottla_coordinator::schemas::access;
 use ottla_metadata::authorizer::Access;
 use ottla_schema::content::{Resolved, SchemaKey};
@@ -40,7 +40,9 @@ pub(crate) fn may_read(access: &Access, schema: &Resolved) -> bool {
 
 impl Schemas {
     pub(super) async fn external(&self) -> Result<Option<&WebRegistry<DynEnv>>, Error> {
-        let Some(url) = self.cluster.settings().layers.schema_registry_external_url() else {
+        let Some(RegistryUrl(url)) =
+            self.cluster.settings().config.schema_registry_external_url.clone()
+        else {
             return Ok(None);
         };
         let opened = self
@@ -53,7 +55,7 @@ impl Schemas {
     }
 
     pub(crate) fn has_external(&self) -> bool {
-        self.cluster.settings().layers.schema_registry_external_url().is_some()
+        self.cluster.settings().config.schema_registry_external_url.is_some()
     }
 
     /// Whether a refusal of a record may tell this user what is in the schema.

@@ -82,7 +82,7 @@ impl Backup {
 
     pub(super) async fn audit_periodically(&self) {
         let mut audited = None;
-        let bytes = self.cluster.settings().layers.object_store_check_bytes();
+        let bytes = self.cluster.settings().config.object_store_check_bytes as u64;
         loop {
             self.cluster.env.clock().sleep(self.tiering.sweep_interval()).await;
             if let Some(bucket) = self.tiering.bucket().ok().filter(|_| self.tiering.is_driver())

@@ -100,7 +100,7 @@ impl Tiering {
             if bucket.exists(mark).await? {
                 return refused(RemoteCause::LaterMetadata);
             }
-            self.set_cluster_option(COMPARE_RECORDS.name, Some("true")).await?;
+            self.set_cluster_option(COMPARE_RECORDS, Some("true")).await?;
             self.set_cluster_option(STORE_ID, Some(id)).await?;
             return Err(TierError::Slow);
         }

@@ -172,7 +172,7 @@ impl Tiering {
     /// Reads all segments back, `object.store.check.bytes` in the time of each sweep.
     pub(super) async fn scrub_periodically(&self) {
         let clock = self.cluster.env.clock();
-        let bytes_per_sweep = self.cluster.settings().layers.object_store_check_bytes();
+        let bytes_per_sweep = self.cluster.settings().config.object_store_check_bytes as u64;
         if bytes_per_sweep == 0 {
             return;
         }

@@ -130,7 +130,7 @@ impl Tiering {
             }
             *copied_up_to = Some(id);
         }
-        Ok(self.set_cluster_option(RESTORE_SOURCES.name, None).await?)
+        Ok(self.set_cluster_option(RESTORE_SOURCES, None).await?)
     }
 }
 

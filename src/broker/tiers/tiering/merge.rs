@@ -80,7 +80,7 @@ impl Tiering {
 
     fn merge_rules(&self, log: &LocalLog) -> Option<MergeRules> {
         let settings = self.cluster.settings();
-        let segments_min = settings.layers.object_store_merge_segments();
+        let segments_min = settings.config.object_store_merge_segments as usize;
         if segments_min == 0 || log.config.remote_log_copy_disable {
             return None;
         }

@@ -66,7 +66,7 @@ impl Tiering {
             image.brokers.values().filter_map(|broker| broker.features.get(OBJECT_STORE));
         let all_read_pages = levels.all(|levels| levels.max >= OBJECT_STORE_PAGES);
 
-        let count = self.cluster.settings().layers.object_store_page_segments();
+        let count = self.cluster.settings().config.object_store_page_segments as usize;
         (count > 0 && all_read_pages).then_some(count)
     }
 }

@@ -23,8 +23,8 @@ struct Pass {
 impl Tiering {
     pub(in crate::tiers) fn own_thinning(&self) -> Option<Thinning> {
         let settings = self.cluster.settings();
-        let after_ms = settings.layers.backup_thin_after_ms()?;
-        let interval_ms = settings.layers.backup_thin_interval_ms();
+        let after_ms = Some(settings.config.backup_thin_after_ms).filter(|ms| *ms >= 0)?;
+        let interval_ms = settings.config.backup_thin_interval_ms;
         settings.config.backup_enable.then_some(Thinning { after_ms, interval_ms })
     }
 
