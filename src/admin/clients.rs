@@ -112,9 +112,7 @@ pub struct Listing {
 
 #[derive(Debug, thiserror::Error)]
 pub enum Gap {
-    #[error(
-        "this broker cannot tell who is connected: it is Kafka, or Ottla 0.4 or an earlier release"
-    )]
+    #[error("this broker cannot tell who is connected: it is Kafka")]
     Unsupported,
     #[error("it is fenced, and was not asked")]
     Fenced,
@@ -345,8 +343,7 @@ fn decode(admin: &Admin, response: EnvelopeResponse) -> Result<Report, Error> {
 }
 
 /// A broker that does not know the call closes the connection, and so does one that dies. Only the
-/// first responds to another request. To a console, an earlier release says that the call is
-/// invalid.
+/// first responds to another request.
 async fn explain(admin: &Admin, broker: i32, error: Error) -> Gap {
     let was_closed = matches!(
         &error,

@@ -297,7 +297,7 @@ impl Health {
                 }
                 Ok(None) => {
                     self.warnings.push(format!(
-                        "broker {node} gives no report, like Kafka and release 0.2: its disks, store, compaction, \
+                        "broker {node} gives no report, like Kafka: its disks, store, compaction, \
                          transactions and certificates are not checked"
                     ));
                     continue;

@@ -167,7 +167,7 @@ impl Survey<'_> {
 
         let mut all = BTreeMap::new();
         for (broker, response) in responses {
-            let what = format!("the locks of broker {broker}, which must be newer than 0.2.0");
+            let what = format!("the locks of broker {broker}");
             let Some(mut held) = self.known(&what, response.and_then(read_in_flight)) else {
                 continue;
             };

@@ -14,9 +14,10 @@ pub const ELR_VERSION: &str = "eligible.leader.replicas.version";
 pub const KRAFT_VERSION: &str = "kraft.version";
 /// A broker with an object store names this among its features. It has no level in the cluster.
 pub const OBJECT_STORE: &str = "ottla.object.store";
-/// Its highest level in a broker that reads the pages of manifests.
-pub const OBJECT_STORE_PAGES: i16 = 2;
-/// Such a broker also names this, with 1 as its highest level if it has `backup.enable`. Those of release 0.2 do not.
+/// The highest level of `OBJECT_STORE`. Release 0.5.0 writes no pages of manifests beside a broker
+/// with a lower one.
+const OBJECT_STORE_PAGES: i16 = 2;
+/// Such a broker also names this, with 1 as its highest level if it has `backup.enable`.
 pub const BACKUP: &str = "ottla.backup";
 /// A broker that has the schema registry, and validates schemas, names this.
 pub(crate) const SCHEMAS: &str = "ottla.schemas";

@@ -143,7 +143,7 @@ impl ControllerHandle {
             let call =
                 self.quorum.pool().call_node(&voter, request.name(), &request, URGENT_ATTEMPT_MAX);
             if let Ok((header, response)) = call.await
-                && undecided(&request, &response, header.metadata_end).is_none()
+                && undecided::<BrokerHeartbeatRequest>(&response).is_none()
             {
                 return Ok((response, Offset(header.metadata_end.max(0))));
             }
@@ -296,7 +296,7 @@ impl ControllerHandle {
         let metadata_end = response.header.metadata_end;
         let response = response.into_body::<R>();
 
-        match undecided(request, &response, metadata_end) {
+        match undecided::<R>(&response) {
             Some(error) => Err(error),
             None => Ok((response, Offset(metadata_end.max(0)))),
         }
@@ -377,19 +377,9 @@ fn is_refusal(code: ErrorCode) -> bool {
 }
 
 /// Why a controller that has responded has not decided.
-fn undecided<R: ControllerRequest>(
-    request: &R,
-    response: &R::Response,
-    metadata_end: i64,
-) -> Option<ControllerError> {
+fn undecided<R: ControllerRequest>(response: &R::Response) -> Option<ControllerError> {
     use ControllerError::{DiskFull, NotController, TimedOut};
-    let Some(error_code) = R::ERROR_CODE else {
-        // An earlier release that loses its leadership meanwhile says so inside of the envelope. Its decisions have
-        // an end. A request without items has no place for an error, and needs no decision.
-        let refusal = (metadata_end < 0).then(|| request.error_response(&NotController))?;
-        let is_refusal = *response == refusal && refusal != request.error_response(&DiskFull);
-        return is_refusal.then_some(NotController);
-    };
+    let error_code = R::ERROR_CODE?;
     let errors = [NotController, DiskFull, TimedOut { api: R::API }];
     errors.into_iter().find(|error| error.code().code() == error_code(response))
 }

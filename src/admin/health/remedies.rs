@@ -80,8 +80,6 @@ impl Means {
                     it. Accept that with --ignore-unreplicated."
                     .to_owned();
             }
-            // An earlier release sends a remedy that advises a drain in every cluster.
-            Kind::DiskSlow => trouble.remedy = kind.remedy().to_owned(),
             _ => {}
         }
 

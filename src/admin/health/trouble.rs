@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::options::Resource;
 use crate::words::{examples, plural};
 
-/// The option whose value is a `Report` in JSON. Kafka and release 0.2 know no such option, and answer with none.
+/// The option whose value is a `Report` in JSON. Kafka knows no such option, and answers with none.
 pub const REPORT_KEY: &str = "ottla.broker.report";
 
 /// The worst first.

@@ -93,7 +93,8 @@ const APIS: &[ApiKey] = &[
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Call {
     Kafka(Frame),
-    Scan(ScanRequest),
+    /// A position that no node sends. The wire knows the later calls by their positions.
+    Unused,
     /// The times of the first records from these topics, partitions and offsets on; `i64::MAX` where none follows.
     Times(Vec<(String, i32, i64)>),
     Samples,
@@ -114,7 +115,8 @@ pub struct Reply {
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Answer {
     Kafka(Frame),
-    Scan(Scanned),
+    /// A position that no node sends. The wire knows the later answers by their positions.
+    Unused,
     Times(Vec<Option<i64>>),
     Samples(Vec<Sample>),
     DetailedScan(Scanned, Details),
@@ -171,7 +173,7 @@ pub async fn serve(broker: &Arc<Broker>, caller: &Caller, call: Call) -> Result<
             let (response, pause_ms) = respond(broker, caller, api, frame).await?;
             return Ok(Reply { pause_ms, answer: Answer::Kafka(Frame(response)) });
         }
-        Call::Scan(request) => return scan::serve(broker, caller, request, Depth::Plain).await,
+        Call::Unused => return Err(ErrorCode::InvalidRequest),
         Call::DetailedScan(request) => {
             return scan::serve(broker, caller, request, Depth::Detailed).await;
         }

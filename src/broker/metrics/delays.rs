@@ -100,7 +100,7 @@ impl Delays {
     }
 }
 
-/// `None` also from a leader of release 0.2. Every offset then counts as a record.
+/// `None` if the leader does not answer, or is Kafka. Every offset then counts as a record.
 async fn next_record(broker: &Broker, id: TopicIdPartition, from: Offset) -> Option<NextRecord> {
     let leader = broker.image().partition(id.0, id.1)?.leader?;
     if leader == broker.node() {

@@ -68,7 +68,7 @@ impl Begun {
     }
 }
 
-/// Empty if the leader does not answer, or runs an earlier release.
+/// Empty if the leader does not answer, or is Kafka.
 async fn ask(broker: &Broker, leader: NodeId, readers: Vec<Reader>) -> Vec<Option<i64>> {
     if leader == broker.node() {
         let now = broker.env().clock().now();

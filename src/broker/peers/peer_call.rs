@@ -112,7 +112,7 @@ pub enum BackupCall {
         cut: u64,
         catalog: Catalog,
     },
-    /// Where the partitions end that `backup.exclude.topics` names. Release 0.2 refuses this call and the next ones.
+    /// Where the partitions end that `backup.exclude.topics` names.
     ExcludedEnds,
     /// To the driver: make a point now.
     Now,

@@ -62,8 +62,7 @@ mod session;
 mod syncing;
 
 /// As a response's `epoch_start_offset`, this says that the leader takes acknowledgements while a
-/// fetch waits. Earlier releases read any negative offset as none. A field of its own would break
-/// the programs that build the public struct of the response.
+/// fetch waits. Kafka reads any negative offset as none.
 pub(crate) const ACCEPTS_DURABLE_ENDS: i64 = -2;
 
 /// Of its connections.

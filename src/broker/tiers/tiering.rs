@@ -380,13 +380,6 @@ impl Tiering {
                 .any(|broker| backup_switch(broker) == Some(true))
     }
 
-    /// Release 0.2 can neither restore nor check a point whose segments were merged, or whose predecessors were thinned out.
-    fn has_old_broker(&self) -> bool {
-        self.cluster.image().brokers.values().any(|broker| {
-            broker.features.contains_key(OBJECT_STORE) && backup_switch(broker).is_none()
-        })
-    }
-
     fn backs_up(&self, partition: &Partition) -> bool {
         self.has_backup() && !self.cluster.image().is_excluded_from_backup(&partition.topic)
     }

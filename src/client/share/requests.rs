@@ -166,7 +166,7 @@ impl<E: Env> Requests<E> {
     }
 }
 
-/// Kafka and earlier releases cannot take records back. Returns whether there were any.
+/// Kafka cannot take records back. Returns whether there were any.
 fn release_instead(ranges: &mut BTreeMap<i64, (i64, i8)>) -> bool {
     let mut is_changed = false;
     for (_, kind) in ranges.values_mut().filter(|(_, kind)| *kind == GIVE_BACK) {

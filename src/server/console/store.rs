@@ -49,9 +49,7 @@ pub(super) async fn tiers(cluster: &Cluster, paging: Paging) -> Outcome<Page<Tie
     let mut warnings = Vec::new();
     for (broker, answer) in brokers.into_iter().zip(answers) {
         let Ok(Answer::Tiers(topics)) = answer else {
-            warnings.push(format!(
-                "the sums lack broker {broker}: it does not answer, or runs an older release"
-            ));
+            warnings.push(format!("the sums lack broker {broker}, which does not answer"));
             continue;
         };
         answered.push(broker);

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use hyper::StatusCode;
 use ottla_admin::words::plural;
 use ottla_client::fetch::EARLIEST;
 use ottla_client::offsets::Position;
@@ -109,10 +108,6 @@ pub(super) async fn delete(cluster: &Cluster, Named { name }: Named, trim: Trim)
             Ok(response) => {
                 let partitions = response.topics.into_iter().flat_map(|topic| topic.partitions);
                 results.extend(partitions.map(|partition| check(partition.error_code, None)));
-            }
-            Err(problem) if problem.status == StatusCode::BAD_REQUEST => {
-                let line = format!("broker {leader} runs an older release: use `ottla topic trim`");
-                results.push(Err(Problem::invalid(line)));
             }
             Err(problem) => results.push(Err(problem)),
         }

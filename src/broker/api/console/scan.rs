@@ -89,7 +89,7 @@ pub struct Scanned {
     pub failure: Option<String>,
 }
 
-/// Apart from `Scanned`, whose encoding older releases rely on.
+/// What a scan has seen beside its findings.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Details {
     /// Of the records that were read, by partition.
@@ -105,10 +105,9 @@ pub struct Details {
     pub missing: Option<SchemaKey>,
 }
 
-/// Which `Answer` a console understands.
+/// Whether a scan also decodes the records by their schemas.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Depth {
-    Plain,
     Detailed,
     Decoded,
 }
@@ -210,7 +209,6 @@ pub(super) async fn serve(
     }
 
     let answer = match decoding {
-        None if depth == Depth::Plain => Answer::Scan(scanned),
         None => Answer::DetailedScan(scanned, details),
         Some(Decoding { warning, .. }) => {
             let records = scanned

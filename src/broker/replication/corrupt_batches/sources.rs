@@ -1,7 +1,7 @@
 //! Fetches intact batches for a repair: from the other replicas, and then from the object store.
 //!
 //! A Fetch cannot do that. Followers serve it only to consumers, who need ACLs on the topic, and it
-//! fails behind a corrupt header. Kafka and earlier releases refuse the call, and are no source.
+//! fails behind a corrupt header. Kafka refuses the call, and is no source.
 
 use std::ops::Range;
 use std::pin::Pin;

@@ -214,7 +214,7 @@ impl ReplicaFetchers {
         let call = PeerCall::Verify((partition.topic_id, partition.index), fetch.fetch_offset);
         match Box::pin(self.cluster.call_peer(leader, "verify", call, VERIFICATION_WAIT_MAX)).await
         {
-            // Kafka and earlier releases do not know the call.
+            // Kafka does not know the call.
             Ok(PeerReply::Done)
             | Err(CallError::ErrorResponse { .. } | CallError::Unsupported { .. }) => Ok(()),
             Ok(_) | Err(_) => Err(PartitionError::Offset(base)),

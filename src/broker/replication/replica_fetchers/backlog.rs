@@ -90,9 +90,8 @@ pub(super) struct BacklogLimits {
 }
 
 impl Demand {
-    /// The `max_bytes` of the request. A negative number asks only for little. Earlier releases read
-    /// that as 0 and send one batch, and Kafka never gets it. A field of its own would break the
-    /// programs that build the public struct of the request.
+    /// The `max_bytes` of the request. A negative number asks only for little, and is never
+    /// sent to Kafka.
     pub fn to_max_bytes(self) -> i32 {
         let narrow = |bytes| i32::try_from(bytes).expect("an option bounds the response");
         match self {

@@ -48,7 +48,7 @@ impl Tiering {
         let led = claim.led;
         let manifest = claim.manifest.clone();
         let due = self.merge_rules(log).map(|rules| rules.plan(&manifest)).unwrap_or_default();
-        if due.is_empty() || self.is_damaged(led.id()) || self.has_old_broker() {
+        if due.is_empty() || self.is_damaged(led.id()) {
             return Ok(false);
         }
 

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use ottla_base::env::Env;
 use ottla_base::env::store::PutCondition;
-use ottla_controller::features::{OBJECT_STORE, OBJECT_STORE_PAGES};
 use ottla_storage::log::parallel::try_each;
 use ottla_storage::remote::deletion::KeptRevisions;
 use ottla_storage::remote::format::{Stored, folder_of};
@@ -59,14 +58,9 @@ impl Tiering {
         Ok(Some(claim.manifest.next()))
     }
 
-    /// `None` if no manifest is to have pages. Any broker may become its leader, so all must read them.
+    /// `None` if no manifest is to have pages.
     fn page_segments(&self) -> Option<usize> {
-        let image = self.cluster.image();
-        let mut levels =
-            image.brokers.values().filter_map(|broker| broker.features.get(OBJECT_STORE));
-        let all_read_pages = levels.all(|levels| levels.max >= OBJECT_STORE_PAGES);
-
         let count = self.cluster.settings().config.object_store_page_segments as usize;
-        (count > 0 && all_read_pages).then_some(count)
+        (count > 0).then_some(count)
     }
 }

@@ -77,7 +77,7 @@ impl Tiering {
 
     /// One broker with a wrong file must not delete what the others want to keep.
     async fn agreed_thinning(&self) -> Result<Option<Thinning>, TierError> {
-        let Some(mut rules) = self.own_thinning().filter(|_| !self.has_old_broker()) else {
+        let Some(mut rules) = self.own_thinning() else {
             return Ok(None);
         };
         for reply in self.ask_for_options(BackupCall::Thinning).await? {

@@ -75,7 +75,7 @@ fn endpoints(
     let own = endpoints.iter().position(|at| at.name.eq_ignore_ascii_case(listener));
     let missing = || format!("the request has no address for the listener {listener}");
     let own = own.ok_or_else(|| Refusal::new(ErrorCode::InvalidRequest, missing()))?;
-    // The leader tries the first one, and controllers of release 0.2 use no other.
+    // The leader tries the first address.
     endpoints[..=own].rotate_right(1);
     Ok(endpoints)
 }

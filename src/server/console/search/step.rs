@@ -43,7 +43,7 @@ impl Search {
         let answers = join_all(calls).await;
 
         let mut reached = Reached::new();
-        for ((leader, request), answer) in requests.iter().zip(answers) {
+        for ((_, request), answer) in requests.iter().zip(answers) {
             let (scanned, details) = match answer {
                 Ok(Answer::DecodedScan(mut scanned, details, decodings)) => {
                     scanned
@@ -56,28 +56,7 @@ impl Search {
                     }
                     (scanned, details)
                 }
-                Ok(Answer::DetailedScan(scanned, details)) => {
-                    if self.selection.decode {
-                        self.on_undecoded(
-                            request,
-                            format!(
-                                "broker {leader} runs an older release, which decodes no records"
-                            ),
-                        );
-                    }
-                    (scanned, details)
-                }
-                Ok(Answer::Scan(Scanned { failure: Some(failure), .. })) => {
-                    return Err(Problem::invalid(format!(
-                        "broker {leader} runs an older release, which says: {failure}"
-                    )));
-                }
-                Ok(Answer::Scan(scanned)) => {
-                    if request.filter.is_some() || !request.read_committed {
-                        self.note(format!("broker {leader} runs an older release, which finds less and marks no aborted records"));
-                    }
-                    (scanned, Details::default())
-                }
+                Ok(Answer::DetailedScan(scanned, details)) => (scanned, details),
                 Ok(_) => {
                     return Err(Problem::unavailable("a broker runs another version of Ottla"));
                 }
@@ -271,21 +250,12 @@ impl Search {
     }
 }
 
-/// An older release refuses the call that it does not know.
 async fn ask(
     cluster: &Cluster,
     leader: i32,
     request: &ScanRequest,
     decodes: bool,
 ) -> Outcome<Answer> {
-    let send = |call: fn(ScanRequest) -> Call| {
-        cluster.send_within(Some(leader), call(request.clone()), SCAN_TIME_MAX)
-    };
-    for call in [Call::DecodedScan, Call::DetailedScan].into_iter().skip(usize::from(!decodes)) {
-        match send(call).await {
-            Err(problem) if problem.status == StatusCode::BAD_REQUEST => {}
-            answer => return answer,
-        }
-    }
-    send(Call::Scan).await
+    let call = if decodes { Call::DecodedScan } else { Call::DetailedScan };
+    cluster.send_within(Some(leader), call(request.clone()), SCAN_TIME_MAX).await
 }
