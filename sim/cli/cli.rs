@@ -44,9 +44,6 @@ enum Verb {
     Files(files::Arguments),
     /// Run each seed in two processes and compare everything that happened
     Determinism(batch::Arguments),
-    /// Another name of `mutants --search --only ack-after-local-append`
-    #[command(hide = true)]
-    Canary(batch::Arguments),
     /// Plant bugs in a copy of the broker: each must be caught by the invariant that it names
     Mutants(Box<mutants::command::Arguments>),
     /// Walk every state that the cores can reach in a small world
@@ -79,7 +76,6 @@ pub fn main() -> i32 {
         Verb::Drill(arguments) => drill::run(&arguments),
         Verb::Files(arguments) => files::run(&arguments),
         Verb::Determinism(arguments) => determinism::compare(&arguments),
-        Verb::Canary(arguments) => mutants::command::run_canary(&arguments),
         Verb::Mutants(arguments) => mutants::command::run(&arguments, batch::draw_seed()),
         Verb::Explore(arguments) => run_explore(&arguments),
         Verb::Fields(arguments) => fields::run(&arguments),
@@ -120,7 +116,7 @@ fn list() -> i32 {
     println!("invariants");
     for invariant in Invariant::ALL {
         let name = format!("{invariant:?}");
-        println!("  {name:<23} {:<4} {}", invariant.number(), invariant.describe());
+        println!("  {name:<23} {}", invariant.describe());
     }
     println!("classes of faults");
     for class in Class::ALL {

@@ -1,6 +1,6 @@
 //! What must hold, and how a run says that it did not.
 //!
-//! [`Invariant`] lists every promise. Kept plans and planted bugs refer to their names and numbers,
+//! [`Invariant`] lists every promise. Kept plans and planted bugs refer to their names,
 //! so these never change. A [`Violation`] names one, and shows the least evidence that convinces.
 //!
 //! The modules are the models that workloads and `explore` consult while they run, such as
@@ -36,20 +36,14 @@ pub mod tables;
 /// Each invariant has a name that says what holds, the number that older plans know it by, and a
 /// sentence.
 macro_rules! invariants {
-    ($($name:ident $number:literal $sentence:literal,)*) => {
+    ($($name:ident $sentence:literal,)*) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
         pub enum Invariant {
-            $(#[serde(alias = $number)] $name,)*
+            $($name,)*
         }
 
         impl Invariant {
             pub const ALL: &[Invariant] = &[$(Invariant::$name,)*];
-
-            pub fn number(self) -> &'static str {
-                match self {
-                    $(Invariant::$name => $number,)*
-                }
-            }
 
             pub fn describe(self) -> &'static str {
                 match self {
@@ -61,247 +55,247 @@ macro_rules! invariants {
 }
 
 invariants! {
-    OffsetNeverChanges "I2"
+    OffsetNeverChanges
         "an offset shows the same record to everybody, for ever",
-    CommittedNeverChanges "I3"
+    CommittedNeverChanges
         "what is committed never changes",
-    OffsetsContiguous "I5"
+    OffsetsContiguous
         "offsets are contiguous, and an answer names the right ones",
-    RecordsIntact "I6"
+    RecordsIntact
         "records come back as they were sent, batches whole",
-    EpochsNeverFall "I7"
+    EpochsNeverFall
         "epochs never fall along a log, and their boundaries are those of its batches",
-    HighWatermarkNeverFalls "I8"
+    HighWatermarkNeverFalls
         "the high watermark never falls and never passes what is durable",
-    DurableBeforeAck "I9"
+    DurableBeforeAck
         "what is acknowledged is on the disk at that moment",
-    AcknowledgedNeverLost "I10"
+    AcknowledgedNeverLost
         "what was acknowledged is never lost",
-    LastCopyKept "I140"
+    LastCopyKept
         "under any faults, no broker destroys the last intact copy of a committed record unless that was requested",
-    OnlySentIsRead "I11"
+    OnlySentIsRead
         "nothing is read that was not sent, or was refused",
-    NoDuplicates "I17"
+    NoDuplicates
         "no record of an idempotent producer is there twice",
-    SequencesContiguous "I18"
+    SequencesContiguous
         "a producer's sequences follow each other, and a retry gets the first answer",
-    ProducerOrderKept "I19"
+    ProducerOrderKept
         "a producer's records stand in the order of sending",
-    ProducerIdsUnique "I20"
+    ProducerIdsUnique
         "no producer id is given out twice",
-    InSyncReplicasComplete "I12"
+    InSyncReplicasComplete
         "every replica that may lead holds all that is committed",
-    TruncationKeepsCommitted "I15"
+    TruncationKeepsCommitted
         "a replica cuts off only what was never committed",
-    ProducerStateMatchesLog "I21"
+    ProducerStateMatchesLog
         "what is remembered of producers is what the log says",
-    SingleOwner "I30"
+    SingleOwner
         "a partition has one owner in each generation of a group",
-    OldGenerationFenced "I31"
+    OldGenerationFenced
         "who belongs to an older generation commits nothing",
-    CommittedOffsetKept "I32"
+    CommittedOffsetKept
         "a committed offset stays until a later one replaces it",
-    CoordinatorMatchesLog "I33"
+    CoordinatorMatchesLog
         "the next coordinator finds the same state in the log",
-    ExpiresOnlyWhenDue "E1"
+    ExpiresOnlyWhenDue
         "no offset, group, member or transactional id expires before its time, or while it is in use",
-    DueStateExpires "E2"
+    DueStateExpires
         "sessions, transactions, offsets, groups and transactional ids end when their time is over",
-    ReusedNameStartsFresh "E3"
+    ReusedNameStartsFresh
         "a topic or group keeps what it has got, and has nothing of an earlier one with its name",
-    MembersSurvive "I90"
+    MembersSurvive
         "a member that follows the protocol gets no error that ends a real client",
-    GroupTypeFollowsMembers "I91"
+    GroupTypeFollowsMembers
         "a consumer group with members has one of the consumer protocol, unless the policy forbids the downgrade",
-    OnlyCommittedIsRead "I22"
+    OnlyCommittedIsRead
         "who reads committed records sees nothing of a transaction that is open or aborted",
-    EndDecidesOwnTransaction "I25"
+    EndDecidesOwnTransaction
         "since transaction version 2, an EndTxn decides no other transaction than its own",
-    TransactionsAtomic "I24"
+    TransactionsAtomic
         "a committed transaction is there in all its partitions, each record once, and no other is in any",
-    TransactionsEnd "I26"
+    TransactionsEnd
         "a transaction ends, at the latest after its timeout",
-    FencedProducerSilent "I27"
+    FencedProducerSilent
         "a producer whose transactional id was taken over writes and commits nothing more",
-    CopiedOnce "I29"
+    CopiedOnce
         "who commits offsets with the results handles each record once",
-    OneVotePerEpoch "I36"
+    OneVotePerEpoch
         "a voter votes for one candidate in each epoch, whatever happens to it meanwhile",
-    OneLeaderPerEpoch "I65"
+    OneLeaderPerEpoch
         "an epoch of the quorum has one leader",
-    QuorumEpochNeverFalls "I66"
+    QuorumEpochNeverFalls
         "no node goes back to an earlier epoch of the quorum",
-    VotersChangeOneByOne "I40"
+    VotersChangeOneByOne
         "every majority of the voters has a member of every majority before the last change",
-    CommittedMetadataKept "I37"
+    CommittedMetadataKept
         "what the metadata log committed stays, and is what everybody applies",
-    AdminLinearizable "I38"
+    AdminLinearizable
         "one order of administrators' requests explains every answer",
-    MetadataChangesValid "I39"
+    MetadataChangesValid
         "a cluster takes only allowed steps, and uses no id again",
-    SnapshotMatchesLog "I41"
+    SnapshotMatchesLog
         "a snapshot is whole and says what the log says",
-    RecoveryKeepsDurable "I42"
+    RecoveryKeepsDurable
         "recovery keeps everything that was durable",
-    DamageReported "I43"
+    DamageReported
         "damage below the recovery point is reported, never cut away",
-    FailedSyncNeverDurable "I44"
+    FailedSyncNeverDurable
         "what a failed sync was to cover never counts as durable",
-    NoFailureWithoutCause "I45"
+    NoFailureWithoutCause
         "what is within a limit is taken, what is beyond it refused; a broker gives up only over its \
          disk, and invents nothing",
-    RetentionFollowsRules "I46"
+    RetentionFollowsRules
         "a log lets go of what its rules name below the high watermark, and of no more",
-    IndexMatchesLog "I48"
+    IndexMatchesLog
         "a search through an index finds what a walk would find",
-    ErrorCodesKnown "I87"
+    ErrorCodesKnown
         "a response has only error codes that the clients of its version know",
-    FatalErrorsHaveCause "I88"
+    FatalErrorsHaveCause
         "a producer gets an error that ends a real client only when it was fenced or took too long",
-    ServesOnceHealed "I50"
+    ServesOnceHealed
         "once healed, the broker takes and serves records within a minute",
-    EveryPartyAdvances "I150"
+    EveryPartyAdvances
         "while the load goes on after the faults, each client, node and replica keeps up, and none is set back",
-    ProgressDuringFault "I54"
+    ProgressDuringFault
         "while one node of three stays full, dead or cut off, the others change metadata and take records",
-    DeposedLeaderStops "I130"
+    DeposedLeaderStops
         "seconds after it was replaced, a leader acknowledges nothing, and names itself only if it is cut off",
-    NothingLeaked "I53"
+    NothingLeaked
         "when the clients are gone, each gauge of a node returns to its idle value",
-    NoErrorsWithoutFaults "I55"
+    NoErrorsWithoutFaults
         "where nothing is broken nothing goes wrong",
-    ErrorLinesHaveCause "I330"
+    ErrorLinesHaveCause
         "without damage, a node logs an ERROR only if a fault explains that kind of line",
-    FetchWaitsOnlyForNews "I58"
+    FetchWaitsOnlyForNews
         "a fetch waits only for what is not there, and goes on when it comes",
-    DescriptionsMatchCluster "I61"
+    DescriptionsMatchCluster
         "every description of the cluster says what is there",
-    SegmentsSyncedInTime "I62"
+    SegmentsSyncedInTime
         "each segment is closed and synced in time, whoever waits for that",
-    BulkWorkInOrder "I141"
+    BulkWorkInOrder
         "bulk work gets the disk in the order of its requests, so none starves",
-    FetchSessionComplete "I63"
+    FetchSessionComplete
         "an answer in a fetch session speaks of what is asked for and has news, and of all that",
-    AnswersMatchModel "I64"
+    AnswersMatchModel
         "a client that is alone with a topic is told exactly what it knows to be there",
-    AnsweredDecisionKept "I67"
+    AnsweredDecisionKept
         "a decision that somebody was told of is committed",
-    CompactionKeepsLatest "I70"
+    CompactionKeepsLatest
         "compaction removes only what a later record of the key replaces, and tombstones after their time",
-    CompactedLogKeepsMeaning "I47"
+    CompactedLogKeepsMeaning
         "on every replica a reader of committed records finds the latest value of each key, and nothing \
          that was aborted or deleted",
-    BackgroundWorkDone "I71"
+    BackgroundWorkDone
         "an idle cluster finishes its checkpoints, snapshots and compactions, and removes what is deleted",
-    CommitsWithoutDelay "I60"
+    CommitsWithoutDelay
         "where nothing is broken a commit waits for no timer",
-    DeadBrokerFenced "I72"
+    DeadBrokerFenced
         "a broker whose process has ended is fenced before its session ends",
-    HealthyBrokerKept "I85"
+    HealthyBrokerKept
         "a broker that runs and reaches its controller is neither fenced nor replaced by a twin",
-    AccessFollowsAcls "I92"
+    AccessFollowsAcls
         "a request is served or denied as one image between it and its response has it",
-    LoginFollowsCredentials "I93"
+    LoginFollowsCredentials
         "a login follows one image between its start and its end, and a deleted user is served no more",
-    QuotaLimitsRate "A1"
+    QuotaLimitsRate
         "a client above its quota is given the pause that it owes, and is not served during it",
-    QuotaTakesNoMore "A2"
+    QuotaTakesNoMore
         "a client pauses no longer than it owes, and not at all within its quota",
-    TaskHasOneOwner "S1"
+    TaskHasOneOwner
         "a task has one active owner at most, and a process one copy of it",
-    NoTasksUnlessReady "S2"
+    NoTasksUnlessReady
         "no target has tasks while the topics of a streams group do not fit",
-    StableGroupRunsAllTasks "S3"
+    StableGroupRunsAllTasks
         "in a stable streams group each task is active, with as many standbys as can be",
-    InternalTopicsFitTopology "S4"
+    InternalTopicsFitTopology
         "internal topics have the partitions that a model of the topology gives them",
-    TaskCommitsFenced "S5"
+    TaskCommitsFenced
         "no commit for a task is taken from an epoch before it was assigned",
-    CompactedGroupIsSame "S6"
+    CompactedGroupIsSame
         "every compaction of its log gives the same streams group",
-    ShutdownReachesAll "S7"
+    ShutdownReachesAll
         "a request to shut down reaches every member while the coordinator stays",
-    RecordLockedOnce "I100"
+    RecordLockedOnce
         "a record has one lock in a leader epoch, and a deposed leader stores nothing after its successor has read",
-    CompletedNeverDelivered "I101"
+    CompletedNeverDelivered
         "a record that was accepted or rejected is not delivered again, until a reset",
-    NoRecordSkipped "I102"
+    NoRecordSkipped
         "a share group passes only records that were accepted, have failed, or are not there for it",
-    DeliveryCountsRise "I103"
+    DeliveryCountsRise
         "a delivery count rises by one, stays within the limit, and never falls below the stored one",
-    OnlyReadableIsAcquired "I104"
+    OnlyReadableIsAcquired
         "a member gets only committed offsets that it has asked for, and all their records",
-    ShareStateKept "I105"
+    ShareStateKept
         "a leader loads all that was stored, and the count of complete records is right",
-    AcknowledgementsAtomic "I106"
+    AcknowledgementsAtomic
         "an acknowledgement applies whole if the member holds its records, and else not at all",
-    DeadLettersComplete "I107"
+    DeadLettersComplete
         "every record that was given up has a dead letter, and no accepted one has",
-    QueueDrains "I108"
+    QueueDrains
         "once healed, the lag of a share group reaches 0",
-    RetriesWait "Q1"
+    RetriesWait
         "a record that has failed is not delivered before its backoff has passed",
-    HealthyWorkDone "Q2"
+    HealthyWorkDone
         "while members accept at once no record is given up, and without faults none is delivered twice or loses an attempt",
-    LibraryReadsAll "Q3"
+    LibraryReadsAll
         "the library's consumers return every record as the log has it, and a plain one in order",
-    RedrivenOnce "Q4"
+    RedrivenOnce
         "each dead letter is sent back once, however often the redrive is interrupted",
-    RecordsInSomeTier "O1"
+    RecordsInSomeTier
         "a committed record of a tiered topic leaves the disks only when the store has it, or it is deleted",
-    StoredObjectsComplete "O2"
+    StoredObjectsComplete
         "segments are contiguous, committed and stable, and all objects that they and the restore points need exist",
-    ManifestFenced "O3"
+    ManifestFenced
         "each swap follows the last one, and none is of an earlier leader",
-    TiersUnnoticed "O4"
+    TiersUnnoticed
         "a replica that begins from the store knows the producers of the earlier records",
-    TiersKeepRetention "O5"
+    TiersKeepRetention
         "retention removes nothing from the store that the options keep, counting each byte once",
-    StoreCatchesUp "O6"
+    StoreCatchesUp
         "once healed, uploads and restore points catch up, and no garbage stays",
-    RestoreIsConsistent "O7"
+    RestoreIsConsistent
         "a restore point is the committed state of one instant, and its cluster keeps all promises made by then",
-    StoreOutlivesOldDisks "O8"
+    StoreOutlivesOldDisks
         "old or cloned disks, or an older store, cost the store no record, and the health check says what is not served",
-    ReadyNodeServes "M1"
+    ReadyNodeServes
         "a broker that is ready accepts connections, and is among the brokers that it names",
-    HealthyClusterTakesWrites "M2"
+    HealthyClusterTakesWrites
         "while health names no trouble, no partition keeps refusing writes",
-    ResultsWhole "M3"
+    ResultsWhole
         "a search finds each record once or says what it left out, and scrapes and pages are well-formed",
-    SchemaIdsUnique "SR1"
+    SchemaIdsUnique
         "an id that anybody has seen never means another schema, also after a restore",
-    SchemasStay "SR2"
+    SchemasStay
         "every broker finds an acknowledged schema by its id, until it is deleted permanently",
-    SubjectsLinearizable "SR3"
+    SubjectsLinearizable
         "the changes and reads of a subject are linearizable, and a retry adds no version",
-    SchemaRulesHold "SR4"
+    SchemaRulesHold
         "each version fits the level that was in force, and no live schema refers to a deleted one",
-    RegistryMatchesLog "SR5"
+    RegistryMatchesLog
         "the registry serves what a replay of its log gives, before and after compaction",
-    ValidationExact "SR6"
+    ValidationExact
         "a topic that validates takes no record without its schema, and refuses no valid one for good",
-    MirrorMatchesSource "MI1"
+    MirrorMatchesSource
         "a record of a copy was committed at that offset of the source, and is aborted only as there, or as listed",
-    MirrorSkipsNothing "MI2"
+    MirrorSkipsNothing
         "a copy has each record that the source has below its end, and never goes on behind one that differs",
-    OnlyMirrorAppends "MI3"
+    OnlyMirrorAppends
         "only the mirror appends to a copy before its promotion, and never afterwards",
-    MirrorDestroysNothing "MI4"
+    MirrorDestroysNothing
         "the mirror changes nothing at the source, shortens no copy, and says why it stops",
-    MirroredIdsApart "MI5"
+    MirroredIdsApart
         "no producer of a copy's cluster has the id of a mirrored one",
-    OffsetsFollowRecords "MI6"
+    OffsetsFollowRecords
         "a group's offset is copied only after all that was written before its commit is stable in the copy",
-    PromotionIsWhole "MI7"
+    PromotionIsWhole
         "a promotion or failover leaves no mirrored transaction open, and a promotion no record behind",
-    MirrorCatchesUp "MI8"
+    MirrorCatchesUp
         "once healed, a copy reaches the source's end, rounds end, and an idle source is promoted",
-    FailoverTearsNothing "MI9"
+    FailoverTearsNothing
         "after a failover, each transaction is committed in all partitions or in none, unless the command has doubts with a cause",
-    DrillsSucceed "I73"
+    DrillsSucceed
         "one event in a healthy cluster has the documented outcome, in time",
-    FilesReplacedAtomically "I74"
+    FilesReplacedAtomically
         "a small file is written under another name, synced, and only then renamed",
 }
 
@@ -328,9 +322,8 @@ impl Invariant {
 impl FromStr for Invariant {
     type Err = String;
 
-    /// By its name, or by its number.
     fn from_str(text: &str) -> Result<Invariant, String> {
-        let is_it = |known: &&Invariant| format!("{known:?}") == text || known.number() == text;
+        let is_it = |known: &&Invariant| format!("{known:?}") == text;
         Invariant::ALL.iter().find(is_it).copied().ok_or(format!("no invariant is called {text}"))
     }
 }

@@ -434,13 +434,6 @@ impl Plan {
         }
     }
 
-    /// The same, but that nothing is deleted: neither topics nor records.
-    pub fn without_deletion(mut self) -> Plan {
-        self.admins.iter_mut().for_each(|admin| admin.steps.clear());
-        self.topics.iter_mut().for_each(|topic| topic.configs.clear());
-        self
-    }
-
     /// Is it deleted by anybody?
     pub fn is_deleted(&self, topic: usize) -> bool {
         self.admin_acts_on(topic).any(|act| matches!(act, AdminAction::Delete { .. }))
@@ -503,7 +496,6 @@ mod tests {
         assert_eq!((quiet.batch_bytes_taken, quiet.batch_bytes_max), (1_048_588, 1_048_588));
         let deleting = || plan(vec![AdminAction::Delete { by_id: true }]);
         assert!(deleting().expected(0).deleted);
-        assert!(!deleting().without_deletion().expected(0).deleted);
         let kept = plan(vec![configure("retention.ms", "-1")]);
         assert!(!kept.expected(0).retention);
         assert!(plan(vec![configure("retention.bytes", "100")]).expected(0).retention);

@@ -46,29 +46,6 @@ macro_rules! define_drills {
 
 table::drill_table!(define_drills);
 
-/// Drills that a sweep or a general checker covers, with the ones that run where a plan or a command names them.
-pub const FORMER_NAMES: [(&str, Drill); 6] = [
-    ("retries_after_restart", Drill::Sequences),
-    ("crash_loop", Drill::TornTails),
-    ("cut_after_retention", Drill::RetryAfterRetention),
-    ("voter_removal", Drill::KraftUpgrade),
-    ("failing_truncation", Drill::FailedTruncationSync),
-    ("failing_deletion", Drill::FailingRemovals),
-];
-
-pub(super) fn read_drills<'de, D: serde::Deserializer<'de>>(
-    from: D,
-) -> Result<Vec<Drill>, D::Error> {
-    let mut drills = Vec::new();
-    for name in Vec::<String>::deserialize(from)? {
-        drills.push(match FORMER_NAMES.iter().find(|(former, _)| *former == name) {
-            Some((_, drill)) => *drill,
-            None => serde_json::from_value(name.into()).map_err(serde::de::Error::custom)?,
-        });
-    }
-    Ok(drills)
-}
-
 impl Drill {
     /// As plans and the command line spell it.
     pub fn name(self) -> String {

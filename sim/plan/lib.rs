@@ -10,9 +10,9 @@
 //! feature. Plans are kept for years, so a new field needs a default.
 //!
 //! Old plans remain valid when the format changes: a new field gets `#[serde(default)]` with a
-//! default that keeps the old behaviour. If this is impossible, `crate::FORMAT` is raised, and
-//! `plan/convert.rs` converts the previous format. Older plans are rejected. Unknown fields are
-//! ignored, and `--plan` warns of them.
+//! default that keeps the old behaviour. If this is impossible, `crate::FORMAT` is raised, and the
+//! kept plans are rewritten. A plan with another format or an unknown field is refused, because a
+//! plan that has silently lost a field no longer tests its bug.
 //!
 //! # What a seed draws
 //!
@@ -123,7 +123,6 @@ pub mod bounds;
 pub mod clients;
 pub mod commands;
 pub mod consumer_members;
-mod convert;
 pub mod draw;
 pub mod drills;
 pub mod fault;
@@ -296,12 +295,7 @@ pub struct Plan {
     pub judges_error_lines: bool,
     /// After all other checks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[serde(deserialize_with = "drills::read_drills")]
     pub drills: Vec<drills::Drill>,
-    /// The disk breaks a promise then: it loses the end of a log that was synced. Such a run must
-    /// fail, or the alarm is broken.
-    #[serde(default)]
-    pub canary: bool,
     /// Reads, and changes, what clients and brokers say to each other.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watch: Option<Watch>,
@@ -402,26 +396,24 @@ pub struct LastKill {
 }
 
 impl Plan {
-    /// A field that a plan does not have yet takes its default; one that is no more is passed over.
-    /// Plans of an older format are converted where that can be done.
+    /// A field that the text lacks takes its default.
     pub fn parse(text: &str) -> Result<Plan, String> {
-        Plan::parse_and_report(text, &mut drop)
-    }
-
-    /// `on_unknown` gets the path of each field that is passed over.
-    pub fn parse_and_report(
-        text: &str,
-        on_unknown: &mut dyn FnMut(String),
-    ) -> Result<Plan, String> {
         let text = text.trim_start_matches('\u{feff}');
         let mut file: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
         // The files of the corpus and of the planted bugs have more than their plan.
-        let mut plan = file.get_mut("plan").map(Value::take).unwrap_or(file);
-        convert::to_current(&mut plan)?;
+        let plan = file.get_mut("plan").map(Value::take).unwrap_or(file);
+        if plan["format"] != FORMAT {
+            return Err(format!("its `format` is {}, and only {FORMAT} runs", plan["format"]));
+        }
 
-        let plan: Plan =
-            serde_ignored::deserialize(plan, |path| on_unknown(path.to_string().replace(".?", "")))
-                .map_err(|error| error.to_string())?;
+        let mut unknown = Vec::new();
+        let plan: Plan = serde_ignored::deserialize(plan, |path| {
+            unknown.push(path.to_string().replace(".?", ""))
+        })
+        .map_err(|error| error.to_string())?;
+        if !unknown.is_empty() {
+            return Err(format!("correct or remove the unknown fields {}", unknown.join(", ")));
+        }
         if !plan.has_roles() {
             return Err(
                 "`nodes` needs a broker and a controller, and a role for each node".to_owned()

@@ -170,8 +170,6 @@ fn run_on_this_thread(plan: Plan, kept_max: usize, until: Option<Duration>) -> R
     let seed = plan.seed;
     let mut runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
     runtime.set_time_limit(until.unwrap_or(Duration::MAX));
-    // The records that the disk loses must still be expected at the end.
-    let plan = if plan.canary { plan.without_deletion() } else { plan };
     let plan = Arc::new(plan);
     let scenario = scenario(plan.clone(), remains.clone(), kept_max);
     let ended = catch_unwind(AssertUnwindSafe(|| runtime.block_on(scenario)));
@@ -361,9 +359,6 @@ async fn check_at_rest(
 fn kill_at_end(world: &World, plan: &Plan) {
     if let Some(LastKill { how, nodes }) = &plan.last_kill {
         nodes.iter().for_each(|node| world.kill(*node, *how));
-        if plan.canary {
-            nodes.iter().for_each(|node| lose_synced_records(world, *node, &plan.topics[0].name));
-        }
     }
 }
 
@@ -539,21 +534,6 @@ async fn wait_until_idle(world: &World, plan: &Plan) {
     // The last reader comes behind all hosts of the plan.
     (plan.nodes.len()..=plan.hosts()).for_each(|client| world.kill(client, Kill::Process));
     world.sleep(IDLE_WAIT).await;
-}
-
-/// Loses half of the largest segment of a topic.
-fn lose_synced_records(world: &World, node: usize, topic: &str) {
-    let disk = world.disk(node);
-    let victim = disk.with_volume(|volume| {
-        let files = [DATA_DIR, SECOND_DIR].map(|dir| files_below(volume, Path::new(dir)));
-        let files = files.into_iter().flatten();
-        let logs = files.filter(|path| path.extension().is_some_and(|kind| kind == "log"));
-        let topics = logs.filter(|path| path.to_string_lossy().contains(topic));
-        topics.max_by_key(|path| volume.find(path).map(|ino| volume.len(ino)))
-    });
-    if let Some(path) = victim {
-        disk.lose_second_half(&path);
-    }
 }
 
 /// Brokers, producers, reader, in the order of their host numbers.

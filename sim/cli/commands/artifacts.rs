@@ -58,18 +58,17 @@ fn command_output(program: &str, arguments: &[&str]) -> String {
 
 /// Where the remains of a plan's run go.
 pub fn dir_of(plan: &Plan) -> PathBuf {
-    let kind = match (drawn_by(plan).is_some(), plan.canary) {
-        (true, false) if plan.is_gate => "gate",
-        (true, false) => "seed",
-        (true, true) => "canary",
-        (false, _) => "plan",
+    let kind = match drawn_by(plan) {
+        Some(_) if plan.is_gate => "gate",
+        Some(_) => "seed",
+        None => "plan",
     };
     Path::new(FAILURES_DIR).join(format!("{kind}-{}", plan.seed))
 }
 
 /// The arguments that draw this plan, if it was drawn.
 fn drawn_by(plan: &Plan) -> Option<String> {
-    let Plan { seed, lasts_ms, canary, .. } = *plan;
+    let Plan { seed, lasts_ms, .. } = *plan;
     if plan.is_gate {
         return (Plan::draw_gate(seed) == *plan).then(|| format!("{seed} --gate"));
     }
@@ -84,15 +83,13 @@ fn drawn_by(plan: &Plan) -> Option<String> {
     let mut choices =
         [&[][..], &wanted].into_iter().flat_map(|with| sizes.map(|nodes| (nodes, with)));
     let (nodes, with) = choices.find(|(nodes, with)| {
-        lasts_ms.is_multiple_of(1000)
-            && Plan { canary, ..Plan::draw_with(seed, lasts_ms, *nodes, with) } == *plan
+        lasts_ms.is_multiple_of(1000) && Plan::draw_with(seed, lasts_ms, *nodes, with) == *plan
     })?;
 
     let mut words = vec![format!("{seed} --time {}", lasts_ms / 1000)];
     words.extend(nodes.map(|nodes| format!("--nodes {nodes}")));
     let with: Vec<String> = with.iter().map(|feature| feature.name()).collect();
     words.extend((!with.is_empty()).then(|| format!("--with {}", with.join(","))));
-    words.extend(canary.then(|| "--canary".to_string()));
     Some(words.join(" "))
 }
 
@@ -198,8 +195,6 @@ mod tests {
         let tiered = Plan::draw_with(16, 60_000, None, &[Feature::Queues, Feature::Tiers]);
         assert_eq!(command(&tiered), "cargo sim replay 16 --time 60 --with tiers,queues");
         assert_eq!(command(&Plan::draw_gate(17)), "cargo sim replay 17 --gate");
-        let canary = Plan { canary: true, ..plan.clone() };
-        assert_eq!(command(&canary), "cargo sim replay 17 --time 90 --canary");
         let shorter = Plan { lasts_ms: 12_345, ..plan.clone() };
         assert_eq!(command(&shorter), format!("cargo sim replay --plan {FILE}"));
         let other = Plan { faults: vec![], producers: vec![], ..plan };

@@ -1,4 +1,4 @@
-//! Each seed in two processes: whatever happened must have happened twice (I57).
+//! Each seed in two processes: whatever happened must have happened twice.
 
 use ottla_sim_invariants::Kind;
 use ottla_sim_run::runner::{Failure, Report};

@@ -7,6 +7,8 @@ use ottla_sim_plan::drills::Drill;
 use ottla_sim_run::runner::Report;
 
 use super::{artifacts, process, run, summary};
+use crate::plan::Plan;
+use crate::plan::drills::Drill;
 
 /// A drill that this many runs in a row have skipped does not fit the broker any more.
 const ATTEMPTS_MAX: u64 = 20;
@@ -36,8 +38,6 @@ pub struct Arguments {
 fn parse_name(name: &str) -> Result<Drill, String> {
     let plain = |name: &str| name.replace(['_', '-'], "").to_lowercase();
     let drill = Drill::ALL.iter().find(|drill| plain(&drill.name()) == plain(name));
-    let drill =
-        drill.or_else(|| FORMER_NAMES.iter().find(|it| plain(it.0) == plain(name)).map(|it| &it.1));
     drill.copied().ok_or_else(|| "no such drill; `cargo sim drill` lists them".to_string())
 }
 

@@ -76,15 +76,7 @@ pub fn read(path: &Path) -> Result<Plan, String> {
     };
     let text = text.map_err(|error| format!("{name} cannot be read: {error}"))?;
 
-    // No error, because the plans of earlier releases have fields that are gone.
-    let mut unknown = vec![];
-    let plan = Plan::parse_and_report(&text, &mut |field| unknown.push(field));
-    if let [first, others @ ..] = &unknown[..] {
-        let more =
-            if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-        eprintln!("warning: {name} has unknown fields, which have no effect: {first:?}{more}");
-    }
-    plan.map_err(|error| format!("{name} is no plan: {error}"))
+    Plan::parse(&text).map_err(|error| format!("{name} is no plan: {error}"))
 }
 
 /// As much CPU time as a run that is no faster than the real world would take.

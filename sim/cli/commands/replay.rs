@@ -45,17 +45,14 @@ pub struct PlanSource {
     /// Features that the plan must have
     #[arg(long, value_delimiter = ',')]
     with: Vec<Feature>,
-    /// Let the disk lose what was synced
-    #[arg(long)]
-    canary: bool,
     /// The plan that `run --no-budget` draws
-    #[arg(long, conflicts_with_all = ["nodes", "with", "canary", "plan"])]
+    #[arg(long, conflicts_with_all = ["nodes", "with", "plan"])]
     no_budget: bool,
     /// The plan that `run --gate` draws
-    #[arg(long, conflicts_with_all = ["time", "nodes", "with", "canary", "no_budget", "plan"])]
+    #[arg(long, conflicts_with_all = ["time", "nodes", "with", "no_budget", "plan"])]
     gate: bool,
     /// This plan instead of a seed's own
-    #[arg(long, conflicts_with_all = ["seed", "time", "nodes", "with", "canary"])]
+    #[arg(long, conflicts_with_all = ["seed", "time", "nodes", "with"])]
     plan: Option<PathBuf>,
 }
 
@@ -69,8 +66,7 @@ impl PlanSource {
             }
             (None, Some(seed)) => {
                 let nodes = self.nodes.map(usize::from);
-                let plan = Plan::draw_with(seed, self.time * 1000, nodes, &self.with);
-                Ok(Plan { canary: self.canary, ..plan })
+                Ok(Plan::draw_with(seed, self.time * 1000, nodes, &self.with))
             }
             (None, None) => Err("give a seed, or a plan with --plan FILE".to_string()),
         }

@@ -28,9 +28,6 @@ const MISUSED: i32 = 2;
 const LINES_IF_GOOD: usize = 3;
 const LINE_CHARS_MAX: usize = 300;
 
-/// The planted bug of `cargo sim canary`. Nearly every seed shows it.
-const CANARY: &str = "ack-after-local-append";
-
 /// With `--forgive-stale`, for the search after a stale plan.
 const STALE_SEARCH_CPU_SECONDS: u64 = 30;
 
@@ -109,27 +106,6 @@ impl Arguments {
         let has_choice = !self.only.is_empty() || self.third.is_some() || self.share.is_some();
         has_choice || !self.generated.is_wanted()
     }
-}
-
-/// `cargo sim canary` is another name of the search for one planted bug.
-pub fn run_canary(batch: &batch::Arguments) -> i32 {
-    if !batch.with.is_empty() || batch.no_budget || batch.gate {
-        eprintln!("a canary has ordinary plans: leave out --with, --no-budget and --gate");
-        return MISUSED;
-    }
-    if batch.nodes.is_some() {
-        eprintln!("a canary draws its own number of nodes");
-    }
-
-    let arguments = Arguments {
-        seed: batch.seed,
-        seeds_max: Some(batch.seeds),
-        time: Some(batch.time),
-        jobs: batch.jobs,
-        json: batch.json.clone(),
-        ..Arguments::parse_from(["mutants", "--search", "--only", CANARY])
-    };
-    run(&arguments, batch::draw_seed())
 }
 
 pub fn run(arguments: &Arguments, first_seed: u64) -> i32 {

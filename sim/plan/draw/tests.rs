@@ -137,3 +137,14 @@ fn word(variant: &impl std::fmt::Debug) -> String {
     let text = format!("{variant:?}");
     text.split([' ', '{']).next().unwrap().to_string()
 }
+
+#[test]
+fn a_plan_with_an_unknown_field_or_another_format_is_refused() {
+    let mut edited = serde_json::to_value(Plan::draw(1, 1000)).unwrap();
+    edited["nodes"][0]["option"] = serde_json::json!({});
+    let refusal = Plan::parse(&edited.to_string()).err().unwrap();
+    assert!(refusal.ends_with("unknown fields nodes.0.option"), "{refusal}");
+
+    assert!(Plan::parse(r#"{"format":2}"#).err().unwrap().contains("`format` is 2"));
+    assert!(Plan::parse("{}").is_err() && Plan::parse("[]").is_err());
+}

@@ -77,7 +77,7 @@ impl Observers {
 
     pub fn judge_error_lines(&self, world: &World, nemesis: &Nemesis) {
         let plan = &self.workload.plan;
-        if !plan.judges_error_lines || plan.has_no_budget || plan.canary {
+        if !plan.judges_error_lines || plan.has_no_budget {
             return;
         }
 
