@@ -10,8 +10,8 @@ use ottla_sim_plan::fault::Class;
 use ottla_weaver::weave::VARIABLE;
 
 use crate::commands::{
-    artifacts, batch, complain, corpus, determinism, drill, fields, files, judge, night, process,
-    replay, run, shrink, stories,
+    artifacts, batch, complain, corpus, determinism, drill, files, judge, night, process, replay,
+    run, shrink, stories,
 };
 use crate::mutants;
 
@@ -78,7 +78,6 @@ pub fn main() -> i32 {
         Verb::Determinism(arguments) => determinism::compare(&arguments),
         Verb::Mutants(arguments) => mutants::command::run(&arguments, batch::draw_seed()),
         Verb::Explore(arguments) => run_explore(&arguments),
-        Verb::Fields(arguments) => fields::run(&arguments),
         Verb::Record(arguments) => super::commands::record::record(&arguments),
         Verb::Judge(arguments) => judge::judge(&arguments),
         Verb::List => list(),

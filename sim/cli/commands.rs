@@ -15,7 +15,6 @@ pub mod batch;
 pub mod corpus;
 pub mod determinism;
 pub mod drill;
-pub mod fields;
 pub mod files;
 pub mod findings;
 pub mod judge;

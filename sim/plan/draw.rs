@@ -348,7 +348,6 @@ impl Plan {
             skips_inspection: false,
             judges_error_lines: true,
             drills: vec![],
-            watch: None,
         }
     }
 

@@ -103,7 +103,6 @@ use ottla_base::limits::bound::Bound;
 use ottla_controller::topics::check_name;
 use ottla_sim_world::disk::DiskLatency;
 use ottla_sim_world::disk::device::Device;
-use ottla_sim_world::fields::Watch;
 use ottla_sim_world::first_values::FirstValues;
 use ottla_sim_world::net::link::Link;
 use ottla_sim_world::world::{Hardware, Kill};
@@ -296,9 +295,6 @@ pub struct Plan {
     /// After all other checks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub drills: Vec<drills::Drill>,
-    /// Reads, and changes, what clients and brokers say to each other.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub watch: Option<Watch>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -16,7 +16,7 @@ use ottla_sim_check::mirror::MirrorChecker;
 use ottla_sim_invariants::{Invariant, Violation};
 use ottla_sim_plan::mirror::{Harm, HostFault, MirrorPlan, Side};
 use ottla_sim_plan::{BROKER_PORT, Plan};
-use ottla_sim_world::fields::tap::next_frame;
+use ottla_sim_world::fields::next_frame;
 use ottla_sim_world::net::link::LinkFault;
 use ottla_sim_world::net::{Watcher, host_of};
 use ottla_sim_world::world::{Hardware, Kill, Running, World};

@@ -24,7 +24,6 @@ use ottla_sim_plan::{DATA_DIR, LastKill, Plan, SECOND_DIR, bounds, library, queu
 use ottla_sim_workload::transact::copies;
 use ottla_sim_workload::{Role, Workload};
 use ottla_sim_world::disk::{NodeDisk, files_below};
-use ottla_sim_world::fields::{Fields, Seen};
 use ottla_sim_world::history::{Entry, HistoryEvent};
 use ottla_sim_world::prng::{Prng, Subsystem};
 use ottla_sim_world::trace;
@@ -113,9 +112,6 @@ pub struct Report {
     pub coverage: BTreeMap<String, u64>,
     #[serde(default)]
     pub drills: Tally,
-    /// When the plan asks for it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub fields: Option<Seen>,
     pub failure: Option<Failure>,
     /// The events that concern the failure, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -228,7 +224,6 @@ fn run_on_this_thread(plan: Plan, kept_max: usize, until: Option<Duration>) -> R
         faults,
         coverage,
         drills,
-        fields: world.network.fields().map(Fields::seen),
         failure,
         explanation: vec![],
     };
@@ -242,9 +237,6 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     world.trace.keep(kept_max);
     *remains.world.lock().unwrap() = Some(world.clone());
     world.network.with_links(|links| links.set_usual(plan.link.clone()));
-    if let Some(watch) = &plan.watch {
-        world.network.watch_fields(Fields::new(watch));
-    }
     if plan.mirror.is_some() {
         return two_clusters::run(&world, &plan, &remains).await;
     }

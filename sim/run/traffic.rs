@@ -13,7 +13,7 @@ use ottla_sim_check::error_codes;
 use ottla_sim_check::last_copy::LastCopyChecker;
 use ottla_sim_check::messages::CLIENT_ID_AT;
 use ottla_sim_invariants::{Invariant, Violation};
-use ottla_sim_world::fields::tap::next_frame;
+use ottla_sim_world::fields::next_frame;
 use ottla_sim_world::net::{SharedWatcher, Watcher, Watchers, host_of};
 use ottla_sim_world::triggers::{Triggers, Window};
 

@@ -14,7 +14,6 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use self::network::Network;
 use self::socket::Socket;
-use crate::fields::tap::Tap;
 
 pub mod endpoint;
 pub mod faults;
@@ -107,8 +106,7 @@ impl Net for SimNet {
 
     async fn connect(&self, to: SocketAddr) -> io::Result<SimConn> {
         let socket = self.network.connect(self.host, to).await?;
-        let tap = self.network.fields().map(|fields| Arc::new(Mutex::new(Tap::new(fields))));
-        Ok(SimConn { socket, tap, watcher: None })
+        Ok(SimConn { socket, watcher: None })
     }
 }
 
@@ -141,14 +139,12 @@ impl Listener for SimListener {
         let accepted = |cx: &mut Context<'_>| self.network.poll_accept(self.id, cx);
         let socket = std::future::poll_fn(accepted).await?;
         let watcher = self.watchers.as_ref().map(|new| new(&socket));
-        Ok(SimConn { socket, tap: None, watcher })
+        Ok(SimConn { socket, watcher })
     }
 }
 
 pub struct SimConn {
     socket: Socket,
-    /// Who listens in on a client.
-    tap: Option<Arc<Mutex<Tap>>>,
     watcher: Option<SharedWatcher>,
 }
 
@@ -165,16 +161,14 @@ impl Conn for SimConn {
     }
 
     fn split(self) -> (SimReader, SimWriter) {
-        let (socket, tap, watcher) = (Arc::new(self.socket), self.tap, self.watcher);
-        let reader =
-            SimReader { socket: socket.clone(), tap: tap.clone(), watcher: watcher.clone() };
-        (reader, SimWriter { socket, tap, watcher })
+        let socket = Arc::new(self.socket);
+        let reader = SimReader { socket: socket.clone(), watcher: self.watcher.clone() };
+        (reader, SimWriter { socket, watcher: self.watcher })
     }
 }
 
 pub struct SimReader {
     socket: Arc<Socket>,
-    tap: Option<Arc<Mutex<Tap>>>,
     watcher: Option<SharedWatcher>,
 }
 
@@ -188,10 +182,7 @@ impl AsyncRead for SimReader {
             return Poll::Ready(Ok(()));
         }
         let before = into.filled().len();
-        let read = match &self.tap {
-            None => self.socket.poll_read(into, cx),
-            Some(tap) => read_tapped(&self.socket, &mut lock(tap), into, cx),
-        };
+        let read = self.socket.poll_read(into, cx);
         if let Some(watcher) = &self.watcher {
             lock(watcher).on_read(&into.filled()[before..]);
         }
@@ -199,41 +190,13 @@ impl AsyncRead for SimReader {
     }
 }
 
-/// Whole frames go through the tap.
-fn read_tapped(
-    socket: &Socket,
-    tap: &mut Tap,
-    into: &mut ReadBuf<'_>,
-    cx: &mut Context<'_>,
-) -> Poll<io::Result<()>> {
-    let mut space = [0; 4096];
-    while !tap.has_bytes() {
-        let mut data = ReadBuf::new(&mut space);
-        match socket.poll_read(&mut data, cx) {
-            Poll::Ready(Ok(())) => {}
-            other => return other,
-        }
-        match data.filled() {
-            [] => {
-                tap.on_end();
-                break;
-            }
-            data => tap.on_read(data),
-        }
-    }
-    let bytes: Vec<u8> = tap.read(into.remaining()).collect();
-    into.put_slice(&bytes);
-    Poll::Ready(Ok(()))
-}
-
-fn lock<T: ?Sized>(tap: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    tap.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T: ?Sized>(watcher: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    watcher.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Dropped alone it ends the stream, as tokio's does.
 pub struct SimWriter {
     socket: Arc<Socket>,
-    tap: Option<Arc<Mutex<Tap>>>,
     watcher: Option<SharedWatcher>,
 }
 
@@ -244,9 +207,6 @@ impl AsyncWrite for SimWriter {
         data: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = self.socket.poll_write(data, cx);
-        if let (Some(tap), Poll::Ready(Ok(count))) = (&self.tap, &written) {
-            lock(tap).on_written(&data[..*count]);
-        }
         if let (Some(watcher), Poll::Ready(Ok(count))) = (&self.watcher, &written) {
             lock(watcher).on_written(&data[..*count]);
         }

@@ -7,8 +7,6 @@ use ottla_sim_plan::drills::Drill;
 use ottla_sim_run::runner::Report;
 
 use super::{artifacts, process, run, summary};
-use crate::plan::Plan;
-use crate::plan::drills::Drill;
 
 /// A drill that this many runs in a row have skipped does not fit the broker any more.
 const ATTEMPTS_MAX: u64 = 20;

@@ -12,9 +12,6 @@ pub struct Value<'a> {
     pub ty: Kind<'a>,
     /// Its bytes, without a length before them; empty for null.
     pub at: Range<usize>,
-    /// The bytes of its length, if it has one.
-    pub length: Range<usize>,
-    pub is_flexible: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -80,9 +77,8 @@ impl Walk<'_> {
 
     fn value(&mut self, field: &Field) -> Option<()> {
         if field.array {
-            let start = self.at;
             let len = self.array_len()?;
-            self.found(Kind::Array(len, &field.ty), self.at..self.at, start..self.at);
+            self.found(Kind::Array(len, &field.ty), self.at..self.at);
             for _ in 0..len {
                 self.element(field)?;
             }
@@ -100,7 +96,6 @@ impl Walk<'_> {
     }
 
     fn element(&mut self, field: &Field) -> Option<()> {
-        let start = self.at;
         let at = match &field.ty {
             Type::Bool | Type::I8 => self.take(1)?,
             Type::I16 | Type::U16 => self.take(2)?,
@@ -126,13 +121,12 @@ impl Walk<'_> {
                 return self.fields(fields);
             }
         };
-        let length = start..at.start;
-        self.found(Kind::Plain(&field.ty), at, length);
+        self.found(Kind::Plain(&field.ty), at);
         Some(())
     }
 
-    fn found(&mut self, ty: Kind<'_>, at: Range<usize>, length: Range<usize>) {
-        (self.visit)(Value { path: &self.path, ty, at, length, is_flexible: self.flexible });
+    fn found(&mut self, ty: Kind<'_>, at: Range<usize>) {
+        (self.visit)(Value { path: &self.path, ty, at });
     }
 
     fn array_len(&mut self) -> Option<i64> {

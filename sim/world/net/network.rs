@@ -9,14 +9,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use super::endpoint::{Endpoint, EndpointState, Payload, RETRY_FIRST, Segment, wake};
 use super::link::Links;
 use super::socket::Socket;
-use crate::fields::Fields;
 use crate::prng::{Prng, Subsystem};
 use crate::scheduler::Scheduler;
 use crate::trace::{Trace, TraceEvent};
@@ -40,7 +39,6 @@ pub struct Network {
     trace: Arc<Trace>,
     seed: u64,
     state: Arc<Mutex<State>>,
-    fields: Arc<OnceLock<Fields>>,
 }
 
 #[derive(Default)]
@@ -75,16 +73,7 @@ struct Backlog {
 
 impl Network {
     pub fn new(scheduler: Scheduler, trace: Arc<Trace>, seed: u64) -> Network {
-        Network { scheduler, trace, seed, state: Arc::default(), fields: Arc::default() }
-    }
-
-    /// Taps every connection that is made from now on.
-    pub fn watch_fields(&self, fields: Fields) {
-        assert!(self.fields.set(fields).is_ok(), "one tap is enough");
-    }
-
-    pub fn fields(&self) -> Option<&Fields> {
-        self.fields.get()
+        Network { scheduler, trace, seed, state: Arc::default() }
     }
 
     /// Adds a host, off. Its address is `address_of` its index.
