@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use ottla_base::env::erased::Boxed;
-use ottla_config::sources::encoding;
+use ottla_config::sources::encoding::{self, Comments};
 use ottla_protocol::messages::envelope_request::EnvelopeRequest;
 use ottla_schema::Format;
 use ottla_schema::content::{Content, Guid, Reference, Resolved, SchemaKey};
@@ -352,7 +352,8 @@ impl Encoder {
         let unfit = |why: String| {
             Invalid(format!("the {} does not fit schema {}: {why}", self.part.name(), self.id))
         };
-        let json = encoding::decode(json).map_err(|_| unfit("it is no text".to_owned()))?;
+        let json =
+            encoding::decode(json, Comments::None).map_err(|error| unfit(error.to_string()))?;
         let schema = self.resolved.schema()?;
 
         let encode = |json: &str| schema.encode(json, self.message.as_deref());

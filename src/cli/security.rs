@@ -18,7 +18,7 @@ use ottla_base::types::Uuid;
 use ottla_commands::escape::quoted;
 use ottla_commands::failure::Failure;
 use ottla_commands::output;
-use ottla_config::sources::encoding;
+use ottla_config::sources::encoding::{self, Comments};
 use ottla_config::values::authorizer::STANDARD_AUTHORIZER;
 use ottla_config::values::listener::parse_address;
 use ottla_config::values::replicas::FULL_FACTOR;
@@ -379,7 +379,7 @@ fn kept(path: &Path, make: impl FnOnce() -> Result<String, Failure>) -> Result<S
             let text = make()?;
             write(path, &text).map(|()| text)?
         }
-        read => encoding::decode(&read.map_err(failed("read", path))?)
+        read => encoding::decode(&read.map_err(failed("read", path))?, Comments::None)
             .map_err(|error| Failure::Config(vec![format!("{}: {error}", path.display())]))?,
     };
 

@@ -36,7 +36,7 @@ pub struct Arguments {
     /// The log directory; a new one is formatted [default: ./data] [env: OTTLA_DATA_DIR]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// A file of options: Kafka's server.properties, or TOML; a new node also needs --cluster-id
+    /// A file of options: Kafka's server.properties, or a .toml file; a new node also needs --cluster-id
     #[arg(long, value_name = "FILE", env = "OTTLA_CONFIG")]
     pub config: Option<PathBuf>,
     /// Set an option, by Kafka's name; it overrides the file and the environment

@@ -91,7 +91,7 @@ pub enum Command {
 
 #[derive(Args, Clone, Debug)]
 pub struct Configuration {
-    /// A file of options: Kafka's server.properties, or TOML
+    /// A file of options: Kafka's server.properties, or a .toml file
     #[arg(short, long, value_name = "FILE", env = "OTTLA_CONFIG")]
     config: Option<PathBuf>,
     /// Set an option, by Kafka's name; it overrides the file and the environment

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use ottla_base::env::Env;
 use ottla_base::env::disk::Disk;
 use ottla_base::env::net::TlsClient;
-use ottla_config::sources::encoding;
+use ottla_config::sources::encoding::{self, Comments};
 use ottla_config::tables::sasl::JAAS_FILE;
 use ottla_config::values::listener::SecurityProtocol;
 use ottla_security::sasl::SettingError;
@@ -169,6 +169,7 @@ pub async fn read_jaas_file<E: Env>(env: &E, path: Option<&str>) -> Result<JaasF
     let failed = |problem: String| SettingError::new(&format!("{JAAS_FILE}={path}"), problem);
     let bytes = env.disk().read_foreign(Path::new(path), FILE_BYTES_MAX).await;
     let bytes = bytes.map_err(|error| failed(format!("cannot read it: {error}")))?;
-    let text = encoding::decode(&bytes).map_err(|error| failed(error.to_string()))?;
+    let text =
+        encoding::decode(&bytes, Comments::Java).map_err(|error| failed(error.to_string()))?;
     JaasFile::parse(&text).map_err(|error| failed(error.to_string()))
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use ottla_client::security::{ClientSecurity, SecurityError};
+use ottla_config::sources::encoding::Comments;
 use ottla_config::sources::properties::Property;
 use ottla_config::sources::variable::VariableError;
 use ottla_config::sources::{encoding, properties, variable};
@@ -92,7 +93,8 @@ pub async fn security(
 pub fn merge(earlier: &mut BTreeMap<String, String>, later: BTreeMap<String, String>) {
     // The client reads the file again and reports its errors, so a pipe must stay unread here.
     let path = later.get(JAAS_FILE).map(Path::new).filter(|path| path.is_file());
-    let text = path.and_then(|path| encoding::decode(&config_file::read(path).ok()?).ok());
+    let text =
+        path.and_then(|path| encoding::decode(&config_file::read(path).ok()?, Comments::Java).ok());
     let jaas_file = text.and_then(|text| JaasFile::parse(&text).ok());
 
     merge::merge(earlier, later, &jaas_file.unwrap_or_default());
@@ -126,7 +128,8 @@ pub fn read_file(role: &str, path: &Path) -> Result<BTreeMap<String, String>, Fa
 
     let bytes =
         config_file::read(path).map_err(|error| failed(format!("cannot read it: {error}")))?;
-    let text = encoding::decode(&bytes).map_err(|error| failed(error.to_string()))?;
+    let text = encoding::decode(&bytes, Comments::Properties)
+        .map_err(|error| failed(error.to_string()))?;
     parse(&text).map_err(failed)
 }
 

@@ -4,6 +4,7 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::{env, fs};
 
+use ottla_config::sources::encoding::Comments;
 use ottla_config::sources::variable::Variable;
 use ottla_config::sources::{encoding, properties};
 
@@ -23,7 +24,8 @@ pub fn lookup(reference: Variable<'_>) -> Result<String, String> {
         Variable::Env(name) => env::var(name).map_err(|error| error.to_string()),
         Variable::File { path, key } => {
             let bytes = read(Path::new(path)).map_err(|error| error.to_string())?;
-            let text = encoding::decode(&bytes).map_err(|error| error.to_string())?;
+            let comments = if key.is_empty() { Comments::None } else { Comments::Properties };
+            let text = encoding::decode(&bytes, comments).map_err(|error| error.to_string())?;
             if key.is_empty() {
                 return Ok(text);
             }

@@ -7,7 +7,7 @@ use std::path::Path;
 use ottla_admin::reassignment::Plan;
 use ottla_admin::reassignment::file::{self, Assignment};
 use ottla_base::text::shell;
-use ottla_config::sources::encoding;
+use ottla_config::sources::encoding::{self, Comments};
 use ottla_os::private;
 
 use super::failure::Failure;
@@ -37,7 +37,7 @@ fn read_text(path: &Path) -> Result<String, String> {
     {
         return Err(format!("it is larger than {} MiB", FILE_BYTES_MAX >> 20));
     }
-    encoding::decode(&bytes).map_err(|error| error.to_string())
+    encoding::decode(&bytes, Comments::None).map_err(|error| error.to_string())
 }
 
 pub fn render(plan: &Plan) -> String {

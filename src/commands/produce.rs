@@ -69,8 +69,8 @@ const EXAMPLES: &str = r#"Examples:
   ottla produce orders --schema < orders.jsonl          each line of JSON as Avro or Protobuf
   ottla consume orders -e --json | ottla produce copy --input json
 
-Input that is split is read as text: CRLF counts as LF, a byte order mark is removed, UTF-16 becomes UTF-8,
-and empty lines are skipped. --raw keeps every byte. Delimiters may contain \n \t \r \0 \\ and \x1f.
+Input that is split is read as text: CRLF counts as LF, a byte order mark is removed, UTF-16 with
+that mark becomes UTF-8, empty lines are skipped, and a zero byte is an error. --raw keeps every byte. Delimiters may contain \n \t \r \0 \\ and \x1f.
 
 Writing stops at the first record that fails. The error names the lines that were and were not written; the
 exit code is 7 if some were. A missing topic is created, unless auto.create.topics.enable is false.

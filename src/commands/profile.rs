@@ -13,7 +13,7 @@ use std::path::{self, Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use ottla_base::types::cold::ColdSort;
-use ottla_config::sources::encoding;
+use ottla_config::sources::encoding::{self, Comments};
 use ottla_os::private;
 use serde::Serialize;
 
@@ -279,7 +279,7 @@ fn chosen() -> Result<Option<String>, Failure> {
     let Some(file) = file.filter(|file| file.exists()) else { return Ok(None) };
 
     let text = config_file::read(&file)
-        .and_then(|bytes| encoding::decode(&bytes).map_err(io::Error::other));
+        .and_then(|bytes| encoding::decode(&bytes, Comments::None).map_err(io::Error::other));
     let name = text.map_err(|error| unusable(&file, &error))?.trim().to_owned();
     Ok((!name.is_empty()).then_some(name))
 }

@@ -7,6 +7,8 @@ use ottla_admin::Admin;
 use ottla_admin::clients::Filter;
 use ottla_admin::safeguards::AccessChange;
 use ottla_admin::users::{self, Password};
+use ottla_config::sources::encoding;
+use ottla_config::sources::encoding::Comments;
 use ottla_config::suggest;
 use ottla_security::acl::WILDCARD;
 use ottla_security::sasl::scram::{self, Hash};
@@ -205,7 +207,8 @@ fn read_password(session: &mut Session) -> Result<Secret, Failure> {
     let mut bytes = Vec::new();
     let read = session.input.by_ref().take(PASSWORD_BYTES_MAX + 1).read_to_end(&mut bytes);
     read.map_err(|error| Failure::Other(format!("standard input cannot be read: {error}")))?;
-    let text = ottla_config::sources::encoding::decode(&bytes).unwrap_or_default();
+    let text = encoding::decode(&bytes, Comments::None)
+        .map_err(|error| Failure::Usage(format!("the password on standard input: {error}")))?;
     let password = text.trim_end_matches(['\r', '\n']);
     if password.is_empty()
         || password.contains(['\r', '\n'])

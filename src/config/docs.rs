@@ -35,9 +35,9 @@ The options of a topic override those of the broker.
 
 ## Files
 
-A file is Java properties or TOML. Its content says which, whatever its name. In TOML `log.retention.ms = 5`,
-`\"log.retention.ms\" = 5` and `[log.retention]` with `ms = 5` are the same. The encoding is UTF-8, UTF-16, UTF-32 or
-ISO-8859-1, with or without a byte order mark. Keys may be in any letter case, with `_` or `-` for the dots.
+A file whose name ends in `.toml` is TOML, and any other has Java properties. In TOML `log.retention.ms = 5`,
+`\"log.retention.ms\" = 5` and `[log.retention]` with `ms = 5` are the same. The encoding is UTF-8, or UTF-16 with a byte
+order mark; comments may be in another one. Keys may be in any letter case, with `_` or `-` for the dots.
 
 The name of many keys ends in a unit. Their values may have another unit of the same type: `\"7d\"`,
 `\"10s\"`, `\"500ms\"` (ms, s, min, h, d, w) for times, `\"1GiB\"` (B, KiB, MiB, GiB, TiB) for bytes.

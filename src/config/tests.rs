@@ -60,13 +60,29 @@ fn assert_refused(file: &str, variables: &str, cause: &str) {
 #[test]
 fn a_file_is_the_same_however_it_was_saved() {
     assert_clean(format!("\u{feff}{CLEAN}"), "");
-    assert_clean(CLEAN.encode_utf16().flat_map(u16::to_be_bytes).collect::<Vec<_>>(), "");
+    assert_clean(
+        format!("\u{feff}{CLEAN}").encode_utf16().flat_map(u16::to_be_bytes).collect::<Vec<_>>(),
+        "",
+    );
     assert_clean([b"# caf\xe9\r", CLEAN.as_bytes()].concat(), "");
     assert_clean(CLEAN.replace('\n', " \r\n\u{feff}"), "");
     assert_clean(CLEAN.replace('=', "\u{a0}=\u{a0}"), "");
     assert_clean(CLEAN.replace("log.dirs", "LOG_DIRS").replace("node.id", "Broker.Id"), "");
     assert_clean(format!("{CLEAN}LOG.DIRS=/elsewhere"), "");
-    assert_clean(CLEAN.replace('=', "\u{a0}= '").replace('\n', "' # TOML\r"), "");
+}
+
+#[test]
+fn the_name_of_a_file_says_its_format() {
+    let toml = CLEAN.replace('=', "\u{a0}= '").replace('\n', "' # TOML\r");
+    let read = |name: &str, text: &str| {
+        let mut settings = ConfigBuilder::default();
+        settings.add_file(name, text.as_bytes()).map_err(|error| error.to_string())?;
+        Ok::<_, String>(settings.build("here", false).unwrap().config)
+    };
+
+    assert_eq!(read("ottla.toml", &toml), Ok(new_node(CLEAN, "").unwrap().config));
+    assert_refused(&toml, "", "line 1 is TOML");
+    assert!(read("ottla.toml", CLEAN).unwrap_err().contains("end its name with .properties"));
 }
 
 #[test]
@@ -79,7 +95,7 @@ fn what_was_not_understood_starts_no_cluster() {
         ("node.id=1\nexport log.dirs=/a", "did you mean log.dirs?"),
         ("node.id=1\ndataDir=/a", "did you mean log.dirs?"),
         ("node.id=1\nlog.dirs＝/a", "did you mean log.dirs?"),
-        ("node.id = 1\n[server]\nlog.dirs = \"/a\"", "did you mean log.dirs?"),
+        ("node.id = 1\n[server]\nlog.dirs = \"/a\"", "line 2 is TOML"),
         ("log.dirs=/a\nnodeid=2", "did you mean node.id?"),
         ("log.dirs=/a\nlistener=PLAINTEXT://:1", "did you mean listeners?"),
         ("log.dirs=/a\ncontroller.quorum.voter=1@a.b:1,2@b:1", "mean controller.quorum.voters?"),

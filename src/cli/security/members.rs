@@ -9,6 +9,7 @@ use std::{fs, io};
 
 use ottla_base::text::address::format_address;
 use ottla_commands::failure::Failure;
+use ottla_config::sources::encoding::Comments;
 use ottla_config::sources::{encoding, properties};
 use ottla_config::values::replicas::FACTOR;
 
@@ -188,7 +189,8 @@ fn read_options(path: &Path) -> Result<Option<Options>, Failure> {
     };
 
     let path = path.display();
-    let text = encoding::decode(&bytes).map_err(|error| refusal(format!("{path}: {error}")))?;
+    let text = encoding::decode(&bytes, Comments::Properties)
+        .map_err(|error| refusal(format!("{path}: {error}")))?;
     let found = properties::parse(&text).map_err(|error| refusal(format!("{path}: {error}")))?;
     Ok(Some(found.into_iter().map(|property| (property.key, property.value)).collect()))
 }

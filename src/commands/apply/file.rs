@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use ottla_config::sources::encoding;
+use ottla_config::sources::encoding::{self, Comments};
 use serde::Deserialize;
 use toml::{Table, Value};
 
@@ -43,8 +43,7 @@ pub fn read(path: &Path) -> Result<BTreeMap<String, Wanted>, Failure> {
 }
 
 fn parse(bytes: &[u8]) -> Result<BTreeMap<String, Wanted>, String> {
-    let text = encoding::decode(bytes).map_err(|error| error.to_string())?;
-    let text = encoding::without_invisible(&text).replace("\r\n", "\n").replace('\r', "\n");
+    let text = encoding::decode(bytes, Comments::Toml).map_err(|error| error.to_string())?;
     let file: File = toml::from_str(&text).map_err(|error| {
         let line = text[..error.span().map_or(0, |span| span.start)].matches('\n').count() + 1;
         let has_dot = error.message().contains("expected one of `config`")

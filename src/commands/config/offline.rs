@@ -12,7 +12,7 @@ use crate::session::{Running, Session};
 
 #[derive(Args, Clone, Debug)]
 pub struct Check {
-    /// Kafka's server.properties, or TOML; the variables count, too
+    /// Kafka's server.properties, or a .toml file; the variables count, too
     #[arg(value_name = "FILE", env = "OTTLA_CONFIG")]
     pub file: Option<PathBuf>,
     /// Set an option, as for `ottla serve`

@@ -6,6 +6,7 @@ use std::io::Read;
 use std::path::Path;
 use std::str::FromStr;
 
+use ottla_config::sources::encoding::Comments;
 use ottla_config::sources::{encoding, properties};
 
 use super::error::{Error, fail};
@@ -119,5 +120,5 @@ pub fn read_text(path: &Path) -> Result<String, Error> {
     if read.map_err(|error| unreadable(&error.to_string()))? as u64 > FILE_BYTES_MAX {
         return Err(unreadable("it is larger than 64 MiB"));
     }
-    encoding::decode(&bytes).map_err(|_| unreadable("it is not text"))
+    encoding::decode(&bytes, Comments::Properties).map_err(|error| unreadable(&error.to_string()))
 }

@@ -385,8 +385,6 @@ mod tests {
             read(b"a\ncaf\xe9\n\xe9\n", "\n", true),
             ["a", "2: not UTF-8", r"caf\xe9", r"\xe9"]
         );
-        assert_eq!(read(b"\xff\xfe\x00\x01\n", "\n", true), ["1: not UTF-8", r"\xff\xfe\x00\x01"]);
-        assert_eq!(read(b"a\0b\0c\n", "\n", true), [r"a\x00b\x00c"]);
         assert_eq!(read(b"a\rb\nc\n", "\n", true), [r"a\rb", "c"]);
     }
 
@@ -395,9 +393,10 @@ mod tests {
         let cut = [utf16("\u{feff}a\nb", u16::to_le_bytes), vec![0]].concat();
         let lone = [utf16("\u{feff}a\nb", u16::to_le_bytes), vec![0, 0xdc, 10, 0]].concat();
         for (bytes, cause) in [
-            (&utf16("one\ntwo\n", u16::to_le_bytes)[..], "1: the input looks like UTF-16"),
-            (&utf16("one\ntwo\n", u16::to_be_bytes), "1: the input looks like UTF-16"),
-            (b"\xff\xfe\0\0a\0\0\0", "1: the input is UTF-32"),
+            (&utf16("one\ntwo\n", u16::to_le_bytes)[..], "1: the input has a zero byte"),
+            (&utf16("one\ntwo\n", u16::to_be_bytes), "1: the input has a zero byte"),
+            (b"\xff\xfe\0\0a\0\0\0", "1: the input has a zero byte"),
+            (b"one\na\0b\n", "2: the input has a zero byte"),
             (b"one\rtwo\r", "1: the lines of the input end with CR"),
             (&cut, "2: the input begins as UTF-16"),
             (&lone, "2: the input begins as UTF-16"),

@@ -1,29 +1,27 @@
-//! Turns text as editors and shells save it into plain text: UTF-16 becomes UTF-8, and CRLF becomes LF.
+//! Turns text as editors and shells save it into plain text: UTF-16 with a byte order mark becomes
+//! UTF-8, and CRLF becomes LF.
 //!
-//! Other bytes pass unchanged, so that binary values and legacy encodings are not altered by a guess.
+//! Other bytes pass unchanged, so that legacy encodings are not altered by a guess.
 
-/// Enough for the longest byte order mark.
-const MARK_BYTES_MAX: usize = 4;
-/// How much of the beginning is examined for UTF-16.
-const SAMPLE_BYTES_MAX: usize = 4096;
+use encoding_rs::{DecoderResult, Encoding, UTF_8};
+
+/// The length of the byte order mark of UTF-16.
+const MARK_BYTES: usize = 2;
 /// Carriage returns before a line feed that belong to it. A file that was converted twice has two.
 const RETURNS_MAX: usize = 2;
 
-const CONVERT: &str = "Save it as UTF-8, or send its bytes unchanged with --raw";
+const CONVERT: &str = "Save it as UTF-8, or send its bytes unchanged with `ottla produce --raw`";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Encoding {
+enum Input {
+    /// The bytes so far may still become a byte order mark.
+    Beginning(Vec<u8>),
     Bytes,
-    Utf16Le,
-    Utf16Be,
+    Utf16(encoding_rs::Decoder),
 }
 
 /// Decodes one file, block by block.
-#[derive(Debug)]
 pub struct Decoder {
-    /// `None` until enough of the beginning has arrived.
-    encoding: Option<Encoding>,
-    undecoded: Vec<u8>,
+    input: Input,
     /// Carriage returns at the end of the last block. A line feed may follow.
     held_returns: usize,
     keeps_returns: bool,
@@ -34,8 +32,7 @@ impl Decoder {
     /// `delimiters` are the bytes that the user says separate things. They keep their meaning.
     pub fn new(delimiters: &[u8]) -> Decoder {
         Decoder {
-            encoding: None,
-            undecoded: Vec::new(),
+            input: Input::Beginning(Vec::new()),
             held_returns: 0,
             keeps_returns: delimiters.contains(&b'\r'),
             expects_nul: delimiters.contains(&0),
@@ -45,56 +42,52 @@ impl Decoder {
     /// Appends the text of `block` to `out`; after an error, the text before it. An empty block is the end.
     pub fn push(&mut self, block: &[u8], out: &mut Vec<u8>) -> Result<(), String> {
         let is_end = block.is_empty();
-        self.undecoded.extend_from_slice(block);
-        let may_be_mark = matches!(self.undecoded.first(), Some(0x00 | 0xfe | 0xff));
-        let encoding = match self.encoding {
-            Some(encoding) => encoding,
-            None if may_be_mark && !is_end && self.undecoded.len() < MARK_BYTES_MAX => {
-                return Ok(());
+        let Input::Beginning(beginning) = &mut self.input else {
+            return self.decode(block, is_end, out);
+        };
+
+        beginning.extend_from_slice(block);
+        let may_become_mark =
+            beginning.len() < MARK_BYTES && matches!(beginning[..], [0xfe | 0xff]);
+        if may_become_mark && !is_end {
+            return Ok(());
+        }
+
+        // The mark is decoded, too. The reader removes it like that of UTF-8.
+        let beginning = std::mem::take(beginning);
+        self.input = match Encoding::for_bom(&beginning) {
+            Some((encoding, _)) if encoding != UTF_8 => {
+                Input::Utf16(encoding.new_decoder_without_bom_handling())
             }
-            None => self.detect()?,
+            _ => Input::Bytes,
         };
-        self.encoding = Some(encoding);
-        let (text, decoded) = match encoding {
-            Encoding::Bytes => (std::mem::take(&mut self.undecoded), Ok(())),
-            Encoding::Utf16Le | Encoding::Utf16Be => self.decode_utf16(encoding, is_end),
-        };
-        self.fold_line_ends(&text, out);
-        decoded
+        self.decode(&beginning, is_end, out)
     }
 
-    fn detect(&self) -> Result<Encoding, String> {
-        let sample = &self.undecoded[..self.undecoded.len().min(SAMPLE_BYTES_MAX)];
-        // Binary data may begin like a byte order mark. Text has a line end, a space or a digit somewhere.
-        let is_text = |encoding| sample.len() == 2 || units(sample, encoding).any(is_ascii_text);
-        let is_utf16 = |encoding| !self.expects_nul && looks_like_utf16(sample, encoding);
-        match sample {
-            [0xff, 0xfe, 0, 0, _, _, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
-                Err(format!("the input is UTF-32. {CONVERT}"))
-            }
-            [0xff, 0xfe, ..] if is_text(Encoding::Utf16Le) => Ok(Encoding::Utf16Le),
-            [0xfe, 0xff, ..] if is_text(Encoding::Utf16Be) => Ok(Encoding::Utf16Be),
-            _ if is_utf16(Encoding::Utf16Le) || is_utf16(Encoding::Utf16Be) => {
-                Err(format!("the input looks like UTF-16 without a byte order mark. {CONVERT}"))
-            }
-            _ => Ok(Encoding::Bytes),
+    fn decode(&mut self, block: &[u8], is_end: bool, out: &mut Vec<u8>) -> Result<(), String> {
+        let Input::Utf16(decoder) = &mut self.input else { return self.append(block, out) };
+
+        let bytes_max = decoder.max_utf8_buffer_length_without_replacement(block.len());
+        let mut text = String::with_capacity(bytes_max.expect("a block is small"));
+        let (result, _) = decoder.decode_to_string_without_replacement(block, &mut text, is_end);
+        self.append(text.as_bytes(), out)?;
+
+        match result {
+            DecoderResult::InputEmpty => Ok(()),
+            _ => Err(format!("the input begins as UTF-16, but is not valid here. {CONVERT}")),
         }
     }
 
-    /// The byte order mark is decoded, too. The reader removes it like that of UTF-8.
-    fn decode_utf16(&mut self, encoding: Encoding, is_end: bool) -> (Vec<u8>, Result<(), String>) {
-        let invalid =
-            || Err(format!("the input begins as UTF-16, but is not valid here. {CONVERT}"));
-        let mut units: Vec<u16> = units(&self.undecoded, encoding).collect();
-        // The second half of a surrogate pair may be in the next block.
-        units.pop_if(|last| (0xd800..0xdc00).contains(last));
-        self.undecoded.drain(..2 * units.len());
-        let mut text = String::new();
-        for letter in char::decode_utf16(units) {
-            let Ok(letter) = letter else { return (text.into_bytes(), invalid()) };
-            text.push(letter);
+    /// No text has a zero byte, but UTF-16 without its mark and UTF-32 would pass for text with many.
+    fn append(&mut self, text: &[u8], out: &mut Vec<u8>) -> Result<(), String> {
+        if self.expects_nul || !text.contains(&0) {
+            self.fold_line_ends(text, out);
+            return Ok(());
         }
-        (text.into_bytes(), if is_end && !self.undecoded.is_empty() { invalid() } else { Ok(()) })
+
+        let before_nul = text.split(|byte| *byte == 0).next().expect("a split has a first part");
+        self.fold_line_ends(before_nul, out);
+        Err(format!("the input has a zero byte, so it is not text in UTF-8. {CONVERT}"))
     }
 
     /// A carriage return at the very end is a line end without its line feed, and stays held.
@@ -115,25 +108,4 @@ impl Decoder {
             out.push(byte);
         }
     }
-}
-
-fn units(bytes: &[u8], encoding: Encoding) -> impl Iterator<Item = u16> {
-    let read = if encoding == Encoding::Utf16Be { u16::from_be_bytes } else { u16::from_le_bytes };
-    bytes.as_chunks::<2>().0.iter().copied().map(read)
-}
-
-fn is_ascii_text(unit: u16) -> bool {
-    matches!(unit, 0x09 | 0x0a | 0x0d | 0x20..=0x7e)
-}
-
-/// Whether there is no control character, and either most characters are ASCII or there are line ends, all of two bytes.
-fn looks_like_utf16(sample: &[u8], encoding: Encoding) -> bool {
-    let count = |is: fn(u16) -> bool| units(sample, encoding).filter(|&unit| is(unit)).count();
-    let line_feeds = sample.iter().filter(|&&byte| byte == b'\n').count();
-    let is_mostly_ascii = 4 * count(is_ascii_text) > sample.len();
-    sample.len() >= MARK_BYTES_MAX
-        && sample.len().is_multiple_of(2)
-        && count(|unit| unit < 0x20 && !is_ascii_text(unit)) == 0
-        && count(|unit| unit == 0x0a) == line_feeds
-        && (is_mostly_ascii || line_feeds > 1)
 }

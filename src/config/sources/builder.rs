@@ -8,7 +8,7 @@ use std::time::Duration;
 use ottla_base::types::cold::{ColdCollect, ColdSort};
 
 use super::encoding::{self, NotText};
-use super::format::Format;
+use super::format::{Format, first_line_of_toml};
 use super::properties::{self, BadEscape};
 use super::toml_text::{self, TomlError};
 use super::variable::{Lookup, VariableError, expand_with, is_provider_key};
@@ -73,8 +73,13 @@ const WARNED_IF_OVERRIDDEN: [&str; 3] = ["listeners", "listener.security.protoco
 pub enum StartupConfigError {
     #[error("{path}: {error}")]
     Properties { path: String, error: BadEscape },
-    #[error("{path}: {error}")]
+    #[error("{path}: {error}. If the file has Java properties, end its name with .properties")]
     Toml { path: String, error: TomlError },
+    #[error(
+        "{path}: line {line} is TOML, but the name of the file says that it has Java properties: \
+         end the name with .toml. If a quote or a bracket begins a value, put a backslash before it"
+    )]
+    MisnamedToml { path: String, line: usize },
     #[error("{path}: {error}")]
     Encoding { path: String, error: NotText },
     #[error(
@@ -110,11 +115,19 @@ impl ConfigBuilder {
         self.settings.insert(spelling::name(name), Setting { value: value.to_owned(), origin });
     }
 
-    /// The bytes of a file in either format. Its references stay until `expand_references`.
+    /// The bytes of a file, whose name says its format. Its references stay until
+    /// `expand_references`.
     pub fn add_file(&mut self, path: &str, bytes: &[u8]) -> Result<(), StartupConfigError> {
-        let text = encoding::decode(bytes)
+        let format = Format::of(path);
+        let text = encoding::decode(bytes, format.comments())
             .map_err(|error| StartupConfigError::Encoding { path: path.to_owned(), error })?;
-        self.add_text(path, &text, Format::of(path, &text)).map(drop)
+
+        if format == Format::Properties
+            && let Some(line) = first_line_of_toml(path, &text)
+        {
+            return Err(StartupConfigError::MisnamedToml { path: path.to_owned(), line });
+        }
+        self.add_text(path, &text, format).map(drop)
     }
 
     /// The text of a `server.properties`.

@@ -22,7 +22,7 @@ const SHROUDED_KEY_BAG: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x0c\x0a\x01\x02";
 pub enum StoreError {
     #[error("it is empty")]
     Empty,
-    #[error("it is neither PEM, PKCS12 nor JKS")]
+    #[error("it is neither PEM, PKCS12 nor JKS. If it is PEM, save it as UTF-8")]
     Unknown,
     #[error("it begins as {0}, but is corrupt or truncated")]
     Corrupt(&'static str),
@@ -106,7 +106,7 @@ impl Store {
 }
 
 pub(super) fn pem_text(bytes: &[u8]) -> Option<Zeroizing<String>> {
-    let text = encoding::decode(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into());
+    let text = encoding::decode_lossily(bytes);
     Some(Zeroizing::new(text)).filter(|text| text.contains(pem::BEGIN))
 }
 

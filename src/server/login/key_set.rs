@@ -12,7 +12,7 @@ use ottla_base::env::erased::DynEnv;
 use ottla_base::types::Instant;
 use ottla_broker::peers::turns::Turns;
 use ottla_client::web::Resource;
-use ottla_config::sources::encoding;
+use ottla_config::sources::encoding::{self, Comments};
 use ottla_security::sasl::jwt::{Jwt, KeySet, Verified};
 use ottla_security::sasl::settings::{BearerSettings, KEY_SET_URL};
 use ottla_security::sasl::{LoginError, SettingError};
@@ -122,6 +122,6 @@ impl TokenVerifier {
 async fn read(env: &DynEnv, resource: &Resource) -> Result<KeySet, String> {
     let bytes =
         resource.read(env, None).await.map_err(|error| format!("cannot read it: {error}"))?;
-    let text = encoding::decode(&bytes).map_err(|error| error.to_string())?;
+    let text = encoding::decode(&bytes, Comments::None).map_err(|error| error.to_string())?;
     Ok(KeySet::parse(&text)?)
 }
