@@ -2,6 +2,9 @@
 //!
 //! `#` and `!` begin comments; `=`, `:` or space ends a key; a backslash escapes what follows, and
 //! at the end of a line joins the next one; `\uXXXX` is a UTF-16 unit.
+//!
+//! The crate `java-properties` would read Kafka's files wrongly: it refuses a character that Java has
+//! written as two such units, and makes a zero byte of a backslash at the end of the file.
 
 use std::iter::Peekable;
 use std::str::Chars;

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::{DirectoryId, NodeId};
+use ottla_config::sources::properties;
+use ottla_config::sources::properties::Property;
 use ottla_protocol::records;
 
 use crate::log::checkpoint_file::FormatError;
@@ -195,77 +197,17 @@ fn directory_id(line: usize, text: &str) -> Result<DirectoryId, FormatError> {
 }
 
 fn is_lock_line(line: &str) -> bool {
-    line.trim_matches(BLANK) == LOCK_LINE
+    line.trim_ascii() == LOCK_LINE
 }
 
 /// Keys with their lines and values, without the lock. Later lines win over earlier ones.
 fn parse(text: &str) -> Result<BTreeMap<String, (usize, String)>, FormatError> {
-    let mut found = BTreeMap::new();
-    let mut lines = (1..).zip(text.lines());
-    while let Some((line, first)) = lines.next() {
-        let mut logical = first.trim_start_matches(BLANK).to_owned();
-        if logical.is_empty() || logical.starts_with(['#', '!']) || is_lock_line(&logical) {
-            continue;
-        }
-        while ends_escaped(&logical) {
-            logical.pop();
-            let Some((_, next)) = lines.next() else { break };
-            logical.push_str(next.trim_start_matches(BLANK));
-        }
-        let (key, value) = split(&logical);
-        let bad = || FormatError::at(line, "a \\u without four hex digits");
-        let key = unescape(key).ok_or_else(bad)?;
-        found.insert(key, (line, unescape(value).ok_or_else(bad)?));
-    }
-    Ok(found)
-}
+    let lines = text.lines().map(|line| if is_lock_line(line) { "" } else { line });
+    let found = properties::parse(&Vec::from_iter(lines).join("\n"))
+        .map_err(|error| FormatError::at(error.line as usize, "a \\u without four hex digits"))?;
 
-const BLANK: [char; 3] = [' ', '\t', '\x0c'];
-
-/// After an odd number of backslashes the value continues on the next line.
-fn ends_escaped(line: &str) -> bool {
-    line.bytes().rev().take_while(|&byte| byte == b'\\').count() % 2 == 1
-}
-
-/// Splits at the first `=`, `:` or blank that is not escaped.
-fn split(line: &str) -> (&str, &str) {
-    let mut escaped = false;
-    let end = line.find(|c: char| {
-        let ends = !escaped && (c == '=' || c == ':' || BLANK.contains(&c));
-        escaped = !escaped && c == '\\';
-        ends
-    });
-    let Some(end) = end else { return (line, "") };
-    let value = line[end..].trim_start_matches(BLANK);
-    let value = value.strip_prefix(['=', ':']).unwrap_or(value);
-    (&line[..end], value.trim_start_matches(BLANK))
-}
-
-fn unescape(text: &str) -> Option<String> {
-    let mut plain = String::with_capacity(text.len());
-    let mut rest = text.chars();
-    while let Some(c) = rest.next() {
-        if c != '\\' {
-            plain.push(c);
-            continue;
-        }
-        match rest.next() {
-            None => {}
-            Some('t') => plain.push('\t'),
-            Some('n') => plain.push('\n'),
-            Some('r') => plain.push('\r'),
-            Some('f') => plain.push('\x0c'),
-            Some('u') => {
-                let digits = rest.as_str().get(..4)?;
-                let code = u32::from_str_radix(digits, 16).ok()?;
-                // Half of a surrogate pair is no character: the replacement character stands for it.
-                plain.push(char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER));
-                rest = rest.as_str()[4..].chars();
-            }
-            Some(other) => plain.push(other),
-        }
-    }
-    Some(plain)
+    let entry = |Property { key, value, line }| (key, (line as usize, value));
+    Ok(found.into_iter().map(entry).cold_collect())
 }
 
 fn escape(text: &str) -> String {
