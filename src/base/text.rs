@@ -3,5 +3,4 @@
 pub mod address;
 pub mod csv_field;
 pub mod date;
-pub mod iso_duration;
 pub mod shell;

@@ -1,100 +1,93 @@
 //! Dates and times as text, and as milliseconds since 1970.
 
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
-use time::{Date, Month, OffsetDateTime};
+use jiff::civil::{DateTime, Time, date};
+use jiff::fmt::{friendly, temporal};
+use jiff::{SignedDuration, Span, SpanRelativeTo};
 
-const YEARS: RangeInclusive<i32> = 1970..=9999;
-const MINUTE_MS: i64 = 60_000;
-const DAY_MS: i64 = 24 * 60 * MINUTE_MS;
+/// Times are counted from here as `DateTime`s in UTC. A `jiff::Timestamp` ends before the last day
+/// of the year 9999, which databases use for "never".
+pub const EPOCH: DateTime = date(1970, 1, 1).at(0, 0, 0, 0);
+
+const YEARS: RangeInclusive<i16> = 1970..=9999;
+
+/// A date of ISO 8601 with hyphens, and what its text had beside it.
+#[derive(Clone, Copy, Debug)]
+pub struct Moment {
+    /// A missing time counts as midnight, and a missing offset as UTC.
+    pub since_epoch: SignedDuration,
+    pub has_time: bool,
+    pub has_offset: bool,
+}
+
+impl Moment {
+    pub fn parse(text: &str) -> Option<Moment> {
+        // The library would take a leap second for the second before it, and it cannot look up the
+        // name of a zone in brackets.
+        if !has_separators(text) || text.contains(":60") || text.contains('[') {
+            return None;
+        }
+
+        let pieces = temporal::Pieces::parse(text).ok()?;
+        let local = pieces.date().to_datetime(pieces.time().unwrap_or(Time::midnight()));
+        let offset = pieces.to_numeric_offset();
+        let ahead = SignedDuration::from_secs(offset.map_or(0, |offset| offset.seconds().into()));
+
+        Some(Moment {
+            since_epoch: local.duration_since(EPOCH) - ahead,
+            has_time: pieces.time().is_some(),
+            has_offset: offset.is_some(),
+        })
+    }
+}
+
+/// Whether a hyphen follows the year, and a colon the hour. Without them, ISO 8601 takes a bare number
+/// for a date, and `08-10` for eight o'clock in the zone -10.
+fn has_separators(text: &str) -> bool {
+    let has_after = |start: &str, sign: u8| text.as_bytes().get(start.len()) == Some(&sign);
+    has_after("YYYY", b'-')
+        && (text.len() == "YYYY-MM-DD".len() || has_after("YYYY-MM-DDTHH", b':'))
+}
 
 /// Reads what RFC 3339 writes, with the seconds, the time and the zone left out if need be.
 pub fn timestamp_ms(text: &str) -> Option<i64> {
-    let (date, time) = text.split_once(['T', ' ']).unwrap_or((text, "00:00Z"));
-    let day_ms = midnight_ms(date)?;
-    let (time, zone_minutes) = split_zone(time)?;
-    let (hour_minute, seconds) = match time.match_indices(':').nth(1) {
-        Some((at, _)) => (&time[..at], time[at + 1..].parse::<f64>().ok()?),
-        None => (time, 0.0),
-    };
-    let minutes = minutes(hour_minute)?;
-    if !(0.0..60.0).contains(&seconds) {
-        return None;
-    }
-    Some(day_ms + (minutes - zone_minutes) * MINUTE_MS + (seconds * 1000.0).round() as i64)
+    let since_epoch = Moment::parse(text)?.since_epoch;
+    (text.get(..4)? >= "1970").then(|| since_epoch.as_millis_f64().round() as i64)
 }
 
 /// Writes RFC 3339, in UTC. `None` outside the years 1970 to 9999.
 pub fn format(timestamp_ms: i64) -> Option<String> {
-    let time = OffsetDateTime::from_unix_timestamp(timestamp_ms.div_euclid(1000)).ok()?;
-    if !YEARS.contains(&time.year()) {
-        return None;
-    }
-
-    let (hour, minute, second) = time.to_hms();
-    Some(format!("{}T{hour:02}:{minute:02}:{second:02}.{:03}Z", time.date(), timestamp_ms % 1000))
+    let time = EPOCH.checked_add(SignedDuration::from_millis(timestamp_ms)).ok()?;
+    YEARS.contains(&time.year()).then(|| format!("{time:.3}Z"))
 }
 
 /// Reads a duration as CEL and Go write it, such as `90s` or `1h30m`. Days are `d`.
 pub fn duration_ms(text: &str) -> Option<i64> {
-    let (mut rest, mut sum) = (text, None);
-    while !rest.is_empty() {
-        let (count, unit) = rest.split_at(rest.find(|it: char| it.is_ascii_alphabetic())?);
-        let (unit, next) = unit.split_at(unit.find(char::is_numeric).unwrap_or(unit.len()));
-        let unit_ms = match unit {
-            "ms" => 1,
-            "s" => 1000,
-            "m" | "min" => MINUTE_MS,
-            "h" => 60 * MINUTE_MS,
-            "d" => DAY_MS,
-            _ => return None,
-        };
-        let count = count.parse::<f64>().ok().filter(|count| *count >= 0.0)?;
-        (rest, sum) = (next, Some(sum.unwrap_or(0.0) + count * unit_ms as f64));
-    }
-    sum.map(|sum| sum.round() as i64)
+    // The library would take `1,500s` for one and a half seconds.
+    let span = friendly::SpanParser::new().parse_span(text).ok().filter(|_| !text.contains(','))?;
+    let duration = length_of(span)?;
+    i64::try_from(duration.as_millis()).ok()
 }
 
-/// The minutes by which a zone is ahead of UTC. ISO 8601 writes `Z`, `+01:30`, `+0130` or `+01`.
-pub fn zone_minutes(zone: &str) -> Option<i64> {
-    if zone.eq_ignore_ascii_case("z") {
-        return Some(0);
+/// Reads a duration of ISO 8601 as Java does, such as `P1DT2H30M0.5S`: from days to seconds, and
+/// only those with a fraction. Kafka must be able to read the options that are stored.
+pub fn iso_duration(text: &str) -> Option<Duration> {
+    let text = text.to_ascii_uppercase();
+    let date_part = text.strip_prefix('P')?.split('T').next()?;
+    let has_other_unit = date_part.contains(['Y', 'M', 'W']);
+    let has_other_fraction = text.contains(',') || (text.contains('.') && !text.ends_with('S'));
+    if has_other_unit || has_other_fraction {
+        return None;
     }
 
-    let offset = zone.strip_prefix(['+', '-']).filter(|offset| !offset.contains(['+', '-']))?;
-    let ahead = match offset.split_at_checked(2)? {
-        _ if offset.contains(':') => minutes(offset)?,
-        (hours, "") => minutes(&format!("{hours}:00"))?,
-        (hours, rest) if rest.len() == 2 => minutes(&format!("{hours}:{rest}"))?,
-        _ => return None,
-    };
-    Some(if zone.starts_with('-') { -ahead } else { ahead })
+    length_of(temporal::SpanParser::new().parse_span(&text).ok()?)
 }
 
-/// The time, and the minutes by which its zone is ahead of UTC.
-fn split_zone(text: &str) -> Option<(&str, i64)> {
-    match text.find(['Z', 'z', '+', '-']) {
-        None => Some((text, 0)),
-        Some(at) => Some((&text[..at], zone_minutes(&text[at..])?)),
-    }
-}
-
-/// Of `HH:MM`.
-fn minutes(text: &str) -> Option<i64> {
-    let (hours, minutes) = text.split_once(':')?;
-    let (hours, minutes) = (hours.parse::<i64>().ok()?, minutes.parse::<i64>().ok()?);
-    ((0..24).contains(&hours) && (0..60).contains(&minutes)).then_some(hours * 60 + minutes)
-}
-
-/// The start of the day `YYYY-MM-DD`, in UTC.
-fn midnight_ms(text: &str) -> Option<i64> {
-    let mut parts = text.splitn(3, '-');
-    let year = parts.next()?.parse().ok().filter(|year| YEARS.contains(year))?;
-    let month = Month::try_from(parts.next()?.parse::<u8>().ok()?).ok()?;
-    let day = parts.next()?.parse().ok()?;
-
-    let date = Date::from_calendar_date(year, month, day).ok()?;
-    Some(date.midnight().assume_utc().unix_timestamp() * 1000)
+/// `None` if the span is negative, or has months or years, whose lengths vary.
+fn length_of(span: Span) -> Option<Duration> {
+    span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?.try_into().ok()
 }
 
 #[cfg(test)]
@@ -118,6 +111,10 @@ mod tests {
             ("2026-13-01", None),
             ("2026-01-31T25:00", None),
             ("yesterday", None),
+            ("20260131", None),
+            ("2026-01-31 08-10", None),
+            ("2026-01-31T08:00[Europe/Berlin]", None),
+            ("9999-12-31T23:59:59.999Z", Some(253_402_300_799_999)),
         ] {
             assert_eq!(timestamp_ms(text), expected, "{text}");
         }
@@ -126,9 +123,17 @@ mod tests {
     #[test]
     fn a_duration_is_a_sum_of_numbers_with_units() {
         assert_eq!(duration_ms("1h30m"), Some(5_400_000));
-        assert_eq!(duration_ms("1.5s20ms"), Some(1520));
-        for wrong in ["", "5", "h", "5x", "-5s", "1h30"] {
+        assert_eq!(duration_ms("2d1.5s"), Some(172_801_500));
+        for wrong in ["", "5", "h", "5x", "-5s", "1h30", "1,500s"] {
             assert_eq!(duration_ms(wrong), None, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn an_iso_duration_has_only_what_java_reads() {
+        assert_eq!(iso_duration("P1DT1.5S"), Some(Duration::from_millis(86_401_500)));
+        for wrong in ["PT1.5M", "P1W", "P0M", "-PT0S", "+PT1H", "PT1,5S", "1s"] {
+            assert_eq!(iso_duration(wrong), None, "{wrong}");
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::fmt::{Display, LowerExp};
 
-use ottla_base::text::iso_duration::{self, Fractions};
+use ottla_base::text::date::iso_duration;
 use regex::Regex;
 
 use super::error::Error;
@@ -65,8 +65,8 @@ pub fn regex_problem(error: &regex::Error) -> String {
 
 /// The milliseconds of an ISO 8601 duration, such as `P1DT2H30M0.5S`.
 pub fn duration_ms(text: &str) -> Result<i64, String> {
-    match iso_duration::seconds(text, Fractions::OfAllUnits) {
-        Some(seconds) => Ok((seconds * 1000.0) as i64),
+    match iso_duration(text) {
+        Some(duration) => Ok(duration.as_millis() as i64),
         None => Err(format!("{} is not a duration such as PT15M or P1DT12H", quoted(text))),
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ottla_base::text::iso_duration::{self, Fractions};
+use ottla_base::text::date::iso_duration;
 
 use crate::option::find;
 use crate::tables::broker::BrokerConfig;
@@ -92,7 +92,7 @@ impl OffsetReset {
         match text {
             "earliest" => Some(OffsetReset::Earliest),
             "latest" => Some(OffsetReset::Latest),
-            _ => duration(text.strip_prefix("by_duration:")?).map(OffsetReset::ByDuration),
+            _ => iso_duration(text.strip_prefix("by_duration:")?).map(OffsetReset::ByDuration),
         }
     }
 }
@@ -106,10 +106,6 @@ pub(crate) fn check_dead_letter_topic(text: &str) -> Result<(), String> {
     if text.starts_with("__") { Err("must not start with __".to_owned()) } else { Ok(()) }
 }
 
-fn duration(text: &str) -> Option<Duration> {
-    Duration::try_from_secs_f64(iso_duration::seconds(text, Fractions::OfSeconds)?).ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -117,10 +113,10 @@ mod tests {
     #[test]
     fn durations_count_from_days_to_seconds() {
         let good = ["PT1H", "P1DT2H", "PT0S", "P3D", "PT1H2M3S", "pt1.5s"];
-        let seconds = good.map(|it| duration(it).unwrap().as_secs_f64());
+        let seconds = good.map(|it| iso_duration(it).unwrap().as_secs_f64());
         assert_eq!(seconds, [3600.0, 93_600.0, 0.0, 259_200.0, 3723.0, 1.5]);
         for bad in ["", "P", "PT", "P1DT", "P1Y", "P1H", "-PT1H", "PT1S1H", "PT1", "1D", "PTH"] {
-            assert_eq!(duration(bad), None, "{bad}");
+            assert_eq!(iso_duration(bad), None, "{bad}");
         }
     }
 }

@@ -1,7 +1,10 @@
 //! Logical types, and the strings that stand for dates, times and UUIDs in JSON.
 
-use ottla_base::text::date::zone_minutes;
-use time::{Date, Month};
+use jiff::SignedDuration;
+use jiff::civil::Time;
+use ottla_base::text::date::{EPOCH, Moment};
+use uuid::Uuid;
+use uuid::fmt::Hyphenated;
 
 use super::defaults::integer;
 use super::types::Kind;
@@ -9,10 +12,7 @@ use crate::decimal::{Decimal, write_digits};
 use crate::json::Json;
 
 const UUID_BYTES: usize = 16;
-/// The bytes of a UUID that a hyphen stands before.
-const UUID_GROUP_STARTS: [usize; 4] = [4, 6, 8, 10];
 const DAY_SECONDS: i64 = 86_400;
-const EPOCH_JULIAN_DAY: i64 = 2_440_588;
 /// The years 0 to 9999, which ISO 8601 writes with four digits, in days since 1970.
 const DAYS: std::ops::Range<i64> = -719_528..2_932_897;
 
@@ -133,12 +133,20 @@ impl Temporal {
     /// A timestamp needs `Z` or an offset, and a local one has neither. No digit of the fraction may be lost.
     pub fn parse(self, text: &str) -> Option<i64> {
         match self {
-            Temporal::Date => parse_date(text),
-            Temporal::Time(unit) => parse_time(text, unit),
-            Temporal::LocalTimestamp(unit) => parse_timestamp(text, unit, 0),
-            Temporal::Timestamp(unit) => {
-                let (local, zone) = text.split_at(text.rfind(['Z', 'z', '+', '-'])?);
-                parse_timestamp(local, unit, 60 * zone_minutes(zone)?)
+            Temporal::Date => {
+                let moment = Moment::parse(text).filter(|moment| !moment.has_time)?;
+                Some(moment.since_epoch.as_secs() / DAY_SECONDS)
+            }
+            Temporal::Time(unit) => {
+                // The library would take a leap second for the second before it.
+                let time =
+                    Time::strptime("%H:%M:%S%.f", text).ok().filter(|_| !text.contains(":60"))?;
+                unit.count(time.duration_since(Time::midnight()))
+            }
+            Temporal::Timestamp(unit) | Temporal::LocalTimestamp(unit) => {
+                let moment = Moment::parse(text).filter(|moment| moment.has_time)?;
+                let needs_offset = matches!(self, Temporal::Timestamp(_));
+                unit.count(moment.since_epoch).filter(|_| moment.has_offset == needs_offset)
             }
         }
     }
@@ -147,6 +155,14 @@ impl Temporal {
 impl Unit {
     fn per_second(self) -> i64 {
         10_i64.pow(self as u32)
+    }
+
+    /// `None` if the time is no whole number of this unit, or too large.
+    fn count(self, time: SignedDuration) -> Option<i64> {
+        let unit_nanos = i128::from(Unit::Nanos.per_second() / self.per_second());
+        i64::try_from(time.as_nanos() / unit_nanos)
+            .ok()
+            .filter(|_| time.as_nanos() % unit_nanos == 0)
     }
 
     fn per_day(self) -> i64 {
@@ -170,43 +186,26 @@ fn decimal_of(kind: &Kind, json: &Json) -> Option<Decimal> {
 }
 
 pub(super) fn write_uuid(bytes: &[u8], json: &mut Vec<u8>) {
-    const HEX: &[u8; 16] = b"0123456789abcdef";
-    assert_eq!(bytes.len(), UUID_BYTES, "only a fixed of this size is a UUID");
+    let uuid = Uuid::from_slice(bytes).expect("only a fixed of this size is a UUID");
 
     json.push(b'"');
-    for (place, byte) in bytes.iter().enumerate() {
-        if UUID_GROUP_STARTS.contains(&place) {
-            json.push(b'-');
-        }
-        json.extend([HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 0xf)]]);
-    }
+    json.extend(uuid.hyphenated().encode_lower(&mut Uuid::encode_buffer()).bytes());
     json.push(b'"');
 }
 
 pub(super) fn parse_uuid(text: &str) -> Option<Vec<u8>> {
-    let mut characters = text.chars();
-    let mut bytes = Vec::with_capacity(UUID_BYTES);
-    for place in 0..UUID_BYTES {
-        if UUID_GROUP_STARTS.contains(&place) && characters.next() != Some('-') {
-            return None;
-        }
-        let high = characters.next()?.to_digit(16)?;
-        let low = characters.next()?.to_digit(16)?;
-        bytes.push((high * 16 + low) as u8);
-    }
-    characters.next().is_none().then_some(bytes)
+    Some(text.parse::<Hyphenated>().ok()?.as_uuid().as_bytes().to_vec())
 }
 
 fn write_date(days: i64, json: &mut Vec<u8>) {
-    let julian_day = i32::try_from(days + EPOCH_JULIAN_DAY).ok();
-    let date = julian_day.and_then(|day| Date::from_julian_day(day).ok());
-    let (year, month, day) = date.expect("`can_write` was true").to_calendar_date();
+    let date = EPOCH.date().checked_add(SignedDuration::from_secs(days * DAY_SECONDS));
+    let date = date.expect("`can_write` was true");
 
-    write_digits(year.unsigned_abs().into(), 4, json);
+    write_digits(date.year().unsigned_abs().into(), 4, json);
     json.push(b'-');
-    write_digits(u8::from(month).into(), 2, json);
+    write_digits(date.month().unsigned_abs().into(), 2, json);
     json.push(b'-');
-    write_digits(day.into(), 2, json);
+    write_digits(date.day().unsigned_abs().into(), 2, json);
 }
 
 fn write_time(since_midnight: i64, unit: Unit, json: &mut Vec<u8>) {
@@ -220,44 +219,4 @@ fn write_time(since_midnight: i64, unit: Unit, json: &mut Vec<u8>) {
     write_digits(seconds % 60, 2, json);
     json.push(b'.');
     write_digits(fraction, unit as usize, json);
-}
-
-fn parse_timestamp(text: &str, unit: Unit, offset_seconds: i64) -> Option<i64> {
-    let (date, time) = text.split_once(['T', 't', ' '])?;
-    let midnight_seconds = parse_date(date)? * DAY_SECONDS - offset_seconds;
-    let midnight = i128::from(midnight_seconds) * i128::from(unit.per_second());
-    i64::try_from(midnight + i128::from(parse_time(time, unit)?)).ok()
-}
-
-fn parse_date(text: &str) -> Option<i64> {
-    let (year, rest) = text.split_once('-')?;
-    let (month, day) = rest.split_once('-')?;
-    let month = Month::try_from(parse_digits::<u8>(month, 2)?).ok()?;
-    let date =
-        Date::from_calendar_date(parse_digits(year, 4)?, month, parse_digits(day, 2)?).ok()?;
-    Some(i64::from(date.to_julian_day()) - EPOCH_JULIAN_DAY)
-}
-
-fn parse_time(text: &str, unit: Unit) -> Option<i64> {
-    let (clock, fraction) = text.split_once('.').unwrap_or((text, "0"));
-    let (minute, second) = clock.rsplit_once(':')?;
-    let second = parse_digits::<i64>(second, 2).filter(|second| *second < 60)?;
-    let seconds = parse_minutes(minute)? * 60 + second;
-
-    let width = unit as usize;
-    let fraction = format!("{:0<width$}", fraction.trim_end_matches('0'));
-    Some(seconds * unit.per_second() + parse_digits::<i64>(&fraction, width)?)
-}
-
-/// Of `18:30`.
-fn parse_minutes(text: &str) -> Option<i64> {
-    let (hour, minute) = text.split_once(':')?;
-    let hour = parse_digits::<i64>(hour, 2).filter(|hour| *hour < 24)?;
-    let minute = parse_digits::<i64>(minute, 2).filter(|minute| *minute < 60)?;
-    Some(hour * 60 + minute)
-}
-
-fn parse_digits<T: std::str::FromStr>(text: &str, width: usize) -> Option<T> {
-    let is_digits = text.len() == width && text.bytes().all(|digit| digit.is_ascii_digit());
-    text.parse().ok().filter(|_| is_digits)
 }

@@ -3,10 +3,10 @@
 
 use std::ops::RangeInclusive;
 
-use ottla_base::text::date::zone_minutes;
+use jiff::SignedDuration;
+use ottla_base::text::date::{EPOCH, Moment};
 use prost_reflect::prost_types::DescriptorProto;
 use prost_reflect::prost_types::field_descriptor_proto::{Label, Type};
-use time::{Date, Month, OffsetDateTime};
 
 use super::names::lower_camel;
 use super::wire::Raw;
@@ -111,17 +111,8 @@ impl Time {
     pub fn timestamp(self) -> Option<String> {
         let nanos =
             u32::try_from(self.nanos).ok().filter(|_| TIMESTAMP_SECONDS.contains(&self.seconds))?;
-        let moment = OffsetDateTime::from_unix_timestamp(self.seconds).ok()?;
-
-        let date =
-            format!("{:04}-{:02}-{:02}", moment.year(), u8::from(moment.month()), moment.day());
-        Some(format!(
-            "{date}T{:02}:{:02}:{:02}{}Z",
-            moment.hour(),
-            moment.minute(),
-            moment.second(),
-            fraction(nanos)?
-        ))
+        let moment = EPOCH.checked_add(SignedDuration::from_secs(self.seconds)).ok()?;
+        Some(format!("{moment}{}Z", fraction(nanos)?))
     }
 
     /// Such as `-1.500s`. `None` if it is out of range.
@@ -140,22 +131,12 @@ impl Time {
     }
 
     pub fn from_timestamp(text: &str) -> Option<Time> {
-        let (date, rest) = text.split_once(['T', 't'])?;
-        let (clock, zone) = rest.split_at(rest.find(['Z', 'z', '+', '-'])?);
-        let (clock, nanos) = split_fraction(clock)?;
+        let moment = Moment::parse(text).filter(|moment| moment.has_offset)?;
 
-        let [year, month, day] = numbers(date, '-')?[..] else { return None };
-        let [hour, minute, second] = numbers(clock, ':')?[..] else { return None };
-        let small = |number: u16| u8::try_from(number).ok();
-        let date = Date::from_calendar_date(
-            year.into(),
-            Month::try_from(small(month)?).ok()?,
-            small(day)?,
-        )
-        .ok()?;
-        let local = date.with_hms(small(hour)?, small(minute)?, small(second)?).ok()?;
-
-        let seconds = local.assume_utc().unix_timestamp() - 60 * zone_minutes(zone)?;
+        // Also before 1970, the nanoseconds count forward from a whole second.
+        let all_nanos = moment.since_epoch.as_nanos();
+        let seconds = all_nanos.div_euclid(NANOS_END.into()) as i64;
+        let nanos = all_nanos.rem_euclid(NANOS_END.into()) as i32;
         TIMESTAMP_SECONDS.contains(&seconds).then_some(Time { seconds, nanos })
     }
 
@@ -200,8 +181,4 @@ fn split_fraction(text: &str) -> Option<(&str, i32)> {
         (1..=9).contains(&digits.len()) && digits.bytes().all(|digit| digit.is_ascii_digit());
     let nanos = format!("{digits:0<9}").parse().ok().filter(|_| is_valid)?;
     Some((whole, nanos))
-}
-
-fn numbers(text: &str, separator: char) -> Option<Vec<u16>> {
-    text.split(separator).map(|digits| digits.parse().ok()).collect()
 }
