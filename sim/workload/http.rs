@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use httparse::Status;
 use ottla_base::env::Env;
 use ottla_base::env::clock::Clock;
 use ottla_base::env::net::{Conn, Net};
@@ -11,6 +12,7 @@ use ottla_sim_world::net::address_of;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const TIME_LIMIT: Duration = Duration::from_secs(3);
+const HEADERS_MAX: usize = 32;
 
 #[derive(Debug, PartialEq)]
 pub struct Response {
@@ -72,27 +74,32 @@ pub async fn send<E: Env>(
 }
 
 fn parse(text: &str) -> Option<Response> {
-    let (head, rest) = text.split_once("\r\n\r\n")?;
-    let status = head.split(' ').nth(1)?.parse().ok()?;
+    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+    let mut head = httparse::Response::new(&mut headers);
+    let Status::Complete(head_bytes) = head.parse(text.as_bytes()).ok()? else { return None };
+    let rest = &text[head_bytes..];
 
-    let body = match head.lines().find_map(|line| line.strip_prefix("content-length: ")) {
-        Some(length) => rest.get(..length.parse().ok()?)?.to_string(),
+    let body = match head.headers.iter().find(|header| header.name == "content-length") {
+        Some(length) => rest.get(..str::from_utf8(length.value).ok()?.parse().ok()?)?.to_string(),
         None => join_chunks(rest)?,
     };
-    Some(Response { status, body })
+    Some(Response { status: head.code?, body })
 }
 
 fn join_chunks(mut rest: &str) -> Option<String> {
     let mut body = String::new();
     loop {
-        let (length, chunk) = rest.split_once("\r\n")?;
-        let length = usize::from_str_radix(length, 16).ok()?;
+        let Ok(Status::Complete((start, length))) = httparse::parse_chunk_size(rest.as_bytes())
+        else {
+            return None;
+        };
         if length == 0 {
             return Some(body);
         }
 
-        body.push_str(chunk.get(..length)?);
-        rest = chunk[length..].strip_prefix("\r\n")?;
+        let end = start + length as usize;
+        body.push_str(rest.get(start..end)?);
+        rest = rest[end..].strip_prefix("\r\n")?;
     }
 }
 

@@ -41,6 +41,7 @@ use std::time::Duration;
 use ottla_base::env::Env;
 use ottla_client::Client;
 use ottla_client::shared::SharedClient;
+use wildmatch::WildMatchPattern;
 
 use self::trouble::Failed;
 use crate::{Admin, Limits};
@@ -139,19 +140,8 @@ impl Patterns {
 }
 
 fn matches(pattern: &str, name: &str) -> bool {
-    let Some((prefix, after_prefix)) = pattern.split_once('*') else { return pattern == name };
-    let (middle, suffix) = after_prefix.rsplit_once('*').unwrap_or(("", after_prefix));
-    let inner = name.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix));
-    let Some(mut rest) = inner else { return false };
-
-    // The first place of each part leaves the most room for the later ones.
-    for part in middle.split('*') {
-        match rest.split_once(part) {
-            Some((_, after)) => rest = after,
-            None => return false,
-        }
-    }
-    true
+    // Only `*` stands for other characters, because the name of a group may have a `?`.
+    WildMatchPattern::<'*', '\0'>::new(pattern).matches(name)
 }
 
 /// Repeats `attempt` until it succeeds, fails for good, or the time of `admin` is over.

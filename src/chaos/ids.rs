@@ -50,10 +50,7 @@ fn default_id(record: &Record) -> String {
 pub fn short_text(bytes: &[u8]) -> String {
     let text = match str::from_utf8(bytes) {
         Ok(text) => text.chars().take(ID_CHARS_MAX + 1).collect(),
-        Err(_) => {
-            let digits = bytes.iter().take(ID_CHARS_MAX).map(|byte| format!("{byte:02x}"));
-            format!("0x{}", digits.collect::<String>())
-        }
+        Err(_) => format!("0x{}", hex::encode(&bytes[..bytes.len().min(ID_CHARS_MAX)])),
     };
 
     match text.char_indices().nth(ID_CHARS_MAX) {

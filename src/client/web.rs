@@ -16,6 +16,7 @@ use ottla_base::env::net::{Conn, Net, TlsClient};
 use ottla_base::env::{ConnOf, Env};
 use ottla_security::secret::Secret;
 use ottla_security::tls::settings::TlsSettings;
+use url::Url;
 
 use super::security::open_stores;
 
@@ -120,15 +121,8 @@ async fn fetch<E: Env>(
 
 /// As in Java, a redirect must keep the scheme.
 fn redirected(from: &Uri, location: &str) -> Option<Uri> {
-    let scheme = from.scheme_str()?;
-    let origin = format!("{scheme}://{}", from.authority()?);
-    let whole = match location.split(['/', '?']).next()? {
-        first if first.contains(':') => location.to_owned(),
-        _ if location.starts_with("//") => format!("{scheme}:{location}"),
-        _ if location.starts_with('/') => format!("{origin}{location}"),
-        _ => format!("{origin}{}/{location}", from.path().rsplit_once('/')?.0),
-    };
-    whole.parse::<Uri>().ok().filter(|to| to.scheme() == from.scheme())
+    let to = Url::parse(&from.to_string()).ok()?.join(location).ok()?;
+    to.as_str().parse::<Uri>().ok().filter(|to| to.scheme() == from.scheme())
 }
 
 async fn connect<E: Env>(env: &E, uri: &Uri, tls: Option<&TlsClient>) -> io::Result<ConnOf<E>> {
@@ -203,13 +197,8 @@ async fn exchange<E: Env>(
 
 /// A value in a form (RFC 6749, appendix B).
 pub(crate) fn form_encoded(text: &str) -> String {
-    let encoded = |byte: u8| match byte {
-        _ if byte.is_ascii_alphanumeric() || b"-._*".contains(&byte) => {
-            char::from(byte).to_string()
-        }
-        _ => format!("%{byte:02X}"),
-    };
-    text.bytes().map(encoded).collect()
+    // A space is `%20` and not `+`, which only some identity providers decode in a header.
+    String::from_iter(form_urlencoded::byte_serialize(text.as_bytes())).replace('+', "%20")
 }
 
 #[cfg(test)]

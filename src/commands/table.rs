@@ -4,16 +4,18 @@
 
 use std::io::{self, IsTerminal, Write};
 
+use bytesize::ByteSize;
+use comfy_table::{CellAlignment, Table, presets};
 use serde::Serialize;
 use serde_json::Value;
-use unicode_width::UnicodeWidthStr;
 
 use super::escape::{is_invisible, visible};
 use super::failure::Failure;
 
 /// A column whose name ends with this has units in a table.
 const BYTES: &str = "_bytes";
-const GAP: &str = "  ";
+/// The spaces between two columns.
+const GAP: u16 = 2;
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 
 pub struct Printer {
@@ -92,40 +94,30 @@ fn table(columns: &[&str], rows: &[Value]) -> String {
         return String::new();
     }
     let title = |name: &&str| name.trim_end_matches(BYTES).replace('_', " ").to_uppercase();
-    let header = columns.iter().map(title).collect();
     let cell = |name: &str, value: &Value| match value.as_u64() {
         Some(bytes) if name.ends_with(BYTES) => size(bytes),
         _ => cell(value),
     };
-    let mut lines: Vec<Vec<String>> = vec![header];
-    lines
-        .extend(rows.iter().map(|row| columns.iter().map(|name| cell(name, &row[name])).collect()));
-    let width = |column: usize| lines.iter().map(|line| line[column].width()).max();
-    let widths: Vec<usize> = (0..columns.len()).map(|at| width(at).unwrap_or(0)).collect();
-    let is_number = |name: &&str| {
+    let is_number = |name: &str| {
         rows.iter().all(|row| row[name].is_number() || row[name].is_null())
             && rows.iter().any(|row| row[name].is_number())
     };
-    let is_number: Vec<bool> = columns.iter().map(is_number).collect();
-    let mut text = String::new();
-    for line in &lines {
-        let cells = line.iter().zip(&widths).zip(&is_number).map(|((cell, &width), is_number)| {
-            let padding = " ".repeat(width - cell.width());
-            if *is_number { format!("{padding}{cell}") } else { format!("{cell}{padding}") }
-        });
-        text.push_str(cells.collect::<Vec<_>>().join(GAP).trim_end());
-        text.push('\n');
+
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING).set_header(columns.iter().map(title));
+    table.add_rows(rows.iter().map(|row| columns.iter().map(|name| cell(name, &row[name]))));
+    for (column, name) in table.column_iter_mut().zip(columns) {
+        column.set_padding((0, GAP));
+        if is_number(name) {
+            column.set_cell_alignment(CellAlignment::Right);
+        }
     }
-    text
+    table.trim_fmt() + "\n"
 }
 
 /// `1.5 MiB`
 pub fn size(bytes: u64) -> String {
-    let power = (bytes.max(1).ilog2() / 10).min(5);
-    match ["B", "KiB", "MiB", "GiB", "TiB", "PiB"][power as usize] {
-        "B" => format!("{bytes} B"),
-        unit => format!("{:.1} {unit}", bytes as f64 / (1_u64 << (10 * power)) as f64),
-    }
+    ByteSize(bytes).display().iec().to_string()
 }
 
 fn cell(value: &Value) -> String {

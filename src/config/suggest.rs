@@ -1,5 +1,7 @@
 //! Finds the known key that is most similar to a mistyped one.
 
+use strsim::osa_distance;
+
 use super::tables::broker::BROKER_OPTIONS;
 use super::tables::topic::TOPIC_OPTIONS;
 
@@ -33,7 +35,7 @@ pub fn nearest_of<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Optio
     (edits <= (best.len() / 4).clamp(2, EDITS_MAX)).then_some(best)
 }
 
-/// The `distance`, unless it is above `edits_max`. An unknown key is compared with hundreds of
+/// The number of edits from `a` to `b`, unless it is above `edits_max`. An unknown key is compared with hundreds of
 /// names, so their lengths and their letters rule most of them out first.
 pub(crate) fn distance_within(a: &str, b: &str, edits_max: usize) -> Option<usize> {
     let a_len = a.chars().count();
@@ -47,7 +49,7 @@ pub(crate) fn distance_within(a: &str, b: &str, edits_max: usize) -> Option<usiz
         return None;
     }
 
-    Some(distance(a, b)).filter(|edits| *edits <= edits_max)
+    Some(osa_distance(a, b)).filter(|edits| *edits <= edits_max)
 }
 
 /// How many letters both names have, in any order. Letters beyond ASCII may be counted too often.
@@ -70,37 +72,9 @@ fn common_letters(a: &str, b: &str) -> usize {
     common
 }
 
-/// The number of edits from `a` to `b`: a letter is inserted, removed or replaced, or two neighbours are
-/// swapped.
-pub fn distance(a: &str, b: &str) -> usize {
-    let (a, b): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
-    let mut before = vec![0; b.len() + 1];
-    let mut above: Vec<usize> = (0..=b.len()).collect();
-    for (i, from) in a.iter().enumerate() {
-        let mut row = vec![i + 1];
-        for (j, to) in b.iter().enumerate() {
-            let mut cost =
-                (above[j] + usize::from(from != to)).min(above[j + 1] + 1).min(row[j] + 1);
-            if i > 0 && j > 0 && *from == b[j - 1] && a[i - 1] == *to {
-                cost = cost.min(before[j - 1] + 1);
-            }
-            row.push(cost);
-        }
-        before = std::mem::replace(&mut above, row);
-    }
-    above[b.len()]
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn counts_edits() {
-        assert_eq!(distance("", "abc"), 3);
-        assert_eq!(distance("kitten", "sitting"), 3);
-        assert_eq!(distance("num.partitoins", "num.partitions"), 1, "a swap is one edit");
-    }
 
     #[test]
     fn the_shortcuts_rule_out_no_name_that_is_near() {
@@ -108,7 +82,7 @@ mod tests {
             ["", "a", "ab", "ba", "aab", "bbb", "äb", "dä", "node.id", "ndoe.idd", "id.node"];
         for (a, b) in names.iter().flat_map(|a| names.map(|b| (a, b))) {
             for edits_max in 0..=EDITS_MAX {
-                let near = Some(distance(a, b)).filter(|edits| *edits <= edits_max);
+                let near = Some(osa_distance(a, b)).filter(|edits| *edits <= edits_max);
                 assert_eq!(distance_within(a, b, edits_max), near, "{a} and {b}");
             }
         }

@@ -4,6 +4,7 @@ use ottla_config::values::store::{
     COMPARE_RECORDS, EXCLUDED_TOPICS, RESTORE_ID, RESTORE_PRODUCER_ID_MIN, RESTORE_SOURCES,
     RETENTION_PAUSED, TIERED,
 };
+use wildmatch::WildMatch;
 
 use crate::image::{ConfigResource, MetadataImage};
 use crate::topic::Topic;
@@ -62,10 +63,7 @@ fn is_true(value: &str) -> bool {
 }
 
 fn is_listed(list: &str, topic: &str) -> bool {
-    list.split(',').map(str::trim).any(|pattern| match pattern.split_once('*') {
-        Some((head, tail)) => topic.strip_prefix(head).is_some_and(|rest| rest.ends_with(tail)),
-        None => pattern == topic,
-    })
+    list.split(',').any(|pattern| WildMatch::new(pattern.trim()).matches(topic))
 }
 
 #[cfg(test)]

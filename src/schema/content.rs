@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 
 use md5::{Digest, Md5};
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use super::contract::{Metadata, RuleSet};
 use super::json::{Comments, Json};
@@ -173,25 +174,13 @@ impl Resolved {
 
 impl Guid {
     pub fn parse(text: &str) -> Option<Guid> {
-        let digits = text.replace('-', "");
-        let is_whole = digits.len() == 32 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
-        let number = u128::from_str_radix(&digits, 16).ok().filter(|_| is_whole)?;
-        Some(Guid(number.to_be_bytes()))
+        Some(Guid(Uuid::try_parse(text).ok()?.into_bytes()))
     }
 }
 
 impl fmt::Display for Guid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const DIGITS: &[u8; 16] = b"0123456789abcdef";
-
-        // Each look-up writes a GUID, so the digits bypass the formatting of numbers.
-        let mut text = *b"00000000-0000-0000-0000-000000000000";
-        let nibbles = self.0.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
-        for (digit, nibble) in text.iter_mut().filter(|digit| **digit != b'-').zip(nibbles) {
-            *digit = DIGITS[usize::from(nibble)];
-        }
-
-        f.write_str(str::from_utf8(&text).expect("the digits are ASCII"))
+        fmt::Display::fmt(&Uuid::from_bytes(self.0), f)
     }
 }
 

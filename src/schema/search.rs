@@ -285,8 +285,7 @@ fn group_name(value: &Value) -> String {
         Value::Bool(value) => value.to_string(),
         Value::Null => "null".into(),
         Value::Bytes(bytes) => {
-            let digits = bytes.iter().take(GROUP_BYTES_MAX).map(|byte| format!("{byte:02x}"));
-            format!("0x{}", digits.collect::<String>())
+            format!("0x{}", hex::encode(&bytes[..bytes.len().min(GROUP_BYTES_MAX)]))
         }
         Value::List(items) => {
             let items: Vec<_> = items.iter().take(GROUP_BYTES_MAX).map(group_name).collect();

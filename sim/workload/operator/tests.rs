@@ -13,7 +13,7 @@ const READS: &str = "active_ids add_times all_versions at between_brokers check 
     with_imports with_quorum";
 
 /// These carry the requests of the others.
-const TRANSPORT: &str = "ask call call_each change join_all retry send sleep submit";
+const TRANSPORT: &str = "ask call call_each change retry send sleep submit";
 const TRANSPORT_FILES: [&str; 4] = ["lib.rs", "coordinators.rs", "schemas.rs", "web.rs"];
 
 /// Methods, and steps of other operations, with the call in a workload that reaches them.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::future::join_all;
 use ottla_base::env::erased::Boxed;
 use ottla_base::types::cold::ColdSort;
 use ottla_client::fetch::{EARLIEST, LATEST};
@@ -17,7 +18,7 @@ use crate::logs::Logs;
 use crate::mirror::groups::has_notes;
 use crate::offsets::Offsets;
 use crate::words::{examples, plural};
-use crate::{Admin, Error, join_all, offsets};
+use crate::{Admin, Error, offsets};
 
 pub mod beginnings;
 

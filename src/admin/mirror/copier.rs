@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use ottla_base::env::erased::Boxed;
 use ottla_base::types::{Instant, Offset, ProducerId, ProducerIdAndEpoch, TopicIdPartition};
 use ottla_client::fetch::LATEST;
@@ -31,7 +32,7 @@ use super::requests::{
 };
 use super::run::{Event, Mirror};
 use super::trouble::{Failed, Step, Stop, Trouble};
-use crate::{Admin, join_all};
+use crate::Admin;
 
 /// A fetch names all partitions of its leader. So it waits for more than a few records, and a
 /// trickle costs four requests a second.

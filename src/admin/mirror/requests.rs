@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use ottla_base::env::erased::Boxed;
 use ottla_base::types::TopicId;
 use ottla_client::CallError;
@@ -33,7 +34,7 @@ use ottla_protocol::wire::{Records, Request, Text};
 use super::layout::Place;
 use super::trouble::{Failed, Step};
 use crate::cluster::by_topic;
-use crate::{Admin, Error, check, join_all};
+use crate::{Admin, Error, check};
 
 /// The default of a consumer's `max.partition.fetch.bytes`. A larger batch comes all the same.
 pub(super) const PARTITION_BYTES_MAX: u32 = 1 << 20;

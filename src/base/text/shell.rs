@@ -2,11 +2,8 @@
 
 /// Quotes `text` where a shell would not take it as one word.
 pub fn word(text: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-,:/".contains(&byte);
-    if !text.is_empty() && text.bytes().all(is_plain) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
+    let quoted = shlex::Quoter::new().allow_nul(true).quote(text);
+    quoted.expect("only a zero byte is refused, and that is allowed").into_owned()
 }
 
 /// A flag with its value. A value that begins with a dash would pass for the next flag.
@@ -29,7 +26,8 @@ mod tests {
     fn text_stays_one_argument() {
         assert_eq!(word("plans/a.json"), "plans/a.json");
         assert_eq!(word(""), "''");
-        assert_eq!(word("Ann's $HOME"), r"'Ann'\''s $HOME'");
+        assert_eq!(word("$HOME"), "'$HOME'");
+        assert_eq!(shlex::split(&word("Ann's $HOME")).unwrap(), ["Ann's $HOME"]);
         assert_eq!(flag("--file", "My Project/a"), "--file 'My Project/a'");
         assert_eq!(flag("--topic", "-name"), "--topic=-name");
         assert_eq!(last_argument("-name:0"), "-- -name:0");

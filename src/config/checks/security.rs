@@ -6,9 +6,10 @@
 
 use std::collections::BTreeMap;
 
+use strsim::osa_distance;
+
 use crate::layers::{Layers, Setting};
 use crate::sources::spelling::{trimmed, words};
-use crate::suggest::distance;
 use crate::tables::broker::BrokerConfig;
 use crate::tables::sasl::OF_JAVA_LOGINS;
 use crate::tables::tls::OF_JAVA;
@@ -109,7 +110,7 @@ pub(crate) fn is_public(key: &str) -> bool {
 }
 
 fn reason(words: &[String]) -> Option<&'static str> {
-    if words.iter().any(|word| word.len() < 16 && distance(word, "authorizer") <= 2) {
+    if words.iter().any(|word| word.len() < 16 && osa_distance(word, "authorizer") <= 2) {
         return Some(NO_ACL);
     }
     let has = |list: &str| list.split(' ').any(|known| words.iter().any(|word| word == known));

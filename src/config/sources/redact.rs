@@ -3,13 +3,14 @@
 
 use std::collections::BTreeMap;
 
+use strsim::osa_distance;
+
 use super::bitnami_users;
 use super::builder::is_known;
 use super::spelling::{self, words};
 use crate::layers::{Origin, Setting};
 use crate::option::Opt;
 use crate::per_listener;
-use crate::suggest::distance;
 use crate::tables::broker::BROKER_OPTIONS;
 
 pub(crate) const HIDDEN: &str = "[hidden]";
@@ -87,7 +88,7 @@ fn is_behind_secret(setting: &Setting, settings: &BTreeMap<String, Setting>) -> 
 
 fn is_mistyped(word: &str) -> bool {
     let mut known = options().flat_map(|option| option.name.split('.'));
-    known.any(|known| known.len().abs_diff(word.len()) <= 1 && distance(known, word) <= 1)
+    known.any(|known| known.len().abs_diff(word.len()) <= 1 && osa_distance(known, word) <= 1)
 }
 
 fn options() -> impl Iterator<Item = &'static Opt> {

@@ -128,7 +128,7 @@ fn digest<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Digest {
 pub(super) fn fingerprint(resolved: &Resolved) -> String {
     let imports = resolved.imports.iter().flat_map(|(name, text)| [name.as_str(), text]);
     let parts = [resolved.content.format.name(), &resolved.content.text].into_iter().chain(imports);
-    digest(parts.map(str::as_bytes)).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(digest(parts.map(str::as_bytes)))
 }
 
 fn invalid(why: impl std::fmt::Display) -> Error {

@@ -2,6 +2,8 @@
 //!
 //! Only signatures by public keys count: `none` and the HMAC algorithms match no key. No claim is read before the
 //! signature was verified, and no error shows a part of a token.
+//!
+//! The crate `jsonwebtoken` would refuse tokens that Kafka accepts, because it has no ES512.
 
 use base64::Engine;
 use base64::alphabet::URL_SAFE;

@@ -1,4 +1,6 @@
-//! The little of DER that names, keys and stores need. Certificates are parsed by x509-parser.
+//! The elements of DER in names, keys and stores, each with its own bytes. Certificates are parsed by x509-parser.
+
+use x509_parser::asn1_rs::{Any, FromDer, Length, ToDer};
 
 pub(super) const INTEGER: u8 = 0x02;
 pub(super) const BIT_STRING: u8 = 0x03;
@@ -19,17 +21,8 @@ pub(super) struct Element<'a> {
 
 /// The element at the start of `bytes`.
 pub(super) fn first(bytes: &[u8]) -> Option<Element<'_>> {
-    let (&[tag, short], rest) = bytes.split_first_chunk()?;
-    let (len, rest) = match short {
-        0..=0x7f => (usize::from(short), rest),
-        0x81..=0x84 => {
-            let (digits, rest) = rest.split_at_checked(usize::from(short & 7))?;
-            (digits.iter().fold(0, |len, digit| len << 8 | usize::from(*digit)), rest)
-        }
-        _ => return None,
-    };
-    let content = rest.get(..len)?;
-    Some(Element { tag, content, whole: &bytes[..bytes.len() - rest.len() + len] })
+    let (rest, any) = Any::from_der(bytes).ok()?;
+    Some(Element { tag: bytes[0], content: any.data, whole: &bytes[..bytes.len() - rest.len()] })
 }
 
 /// The elements in the one at the start of `bytes`. `None` if any is malformed.
@@ -45,13 +38,12 @@ pub(super) fn children(bytes: &[u8]) -> Option<Vec<Element<'_>>> {
 
 pub(super) fn wrap(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let len: usize = parts.iter().map(|part| part.len()).sum();
-    let digits = len.to_be_bytes();
-    let digits = &digits[len.leading_zeros() as usize / 8..];
-    let mut whole = Vec::with_capacity(len + 10);
-    match len {
-        0..=0x7f => whole.extend([tag, len as u8]),
-        _ => whole.extend([tag, 0x80 | digits.len() as u8].iter().chain(digits)),
-    }
+    let length = Length::Definite(len).to_der_vec().expect("a vector takes all");
+
+    // With its whole capacity from the start, the vector leaves no copy of a key behind.
+    let mut whole = Vec::with_capacity(1 + length.len() + len);
+    whole.push(tag);
+    whole.extend(length);
     parts.iter().for_each(|part| whole.extend_from_slice(part));
     whole
 }

@@ -1,7 +1,5 @@
 //! Distinguished names as Java writes them (RFC 2253). ACLs hold these texts, so each byte counts.
 
-use std::fmt::Write;
-
 use super::der::{self, Element};
 
 const KEYWORDS: [(&str, &str); 9] = [
@@ -52,9 +50,7 @@ fn attribute(pair: &Element<'_>) -> Option<String> {
     if let (Some(keyword), Some(text)) = (keyword, text(value)) {
         return Some(format!("{keyword}={}", escaped(&text)));
     }
-    let mut written = format!("{}=#", keyword.unwrap_or(&oid));
-    value.whole.iter().try_for_each(|byte| write!(written, "{byte:02x}")).ok()?;
-    Some(written)
+    Some(format!("{}=#{}", keyword.unwrap_or(&oid), hex::encode(value.whole)))
 }
 
 fn dotted(oid: &[u8]) -> Option<String> {

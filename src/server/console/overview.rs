@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::future::join_all;
 use ottla_admin::cluster::Partition;
 use ottla_admin::health::Health;
 use ottla_admin::health::trouble::{Kind, Trouble};
-use ottla_admin::join_all;
 use ottla_admin::words::plural;
 use ottla_base::env::erased::Boxed;
 use ottla_broker::api::console::{Answer, Call};
@@ -142,7 +142,7 @@ pub(super) async fn traffic(cluster: &Cluster) -> Outcome<Traffic> {
     }
     let ask = |node| Box::pin(cluster.send(Some(node), Call::Samples)) as Boxed<'_, _>;
     let mut sums: Vec<Sample> = Vec::new();
-    for answer in join_all(cluster.brokers().await?.into_iter().map(ask).collect()).await {
+    for answer in join_all(cluster.brokers().await?.into_iter().map(ask)).await {
         let Ok(Answer::Samples(samples)) = answer else { continue };
         sums.resize(sums.len().max(samples.len()), Sample::default());
         for (sum, sample) in sums.iter_mut().zip(samples.iter().rev()) {

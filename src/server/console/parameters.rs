@@ -1,8 +1,8 @@
 //! The query of a URL. A parameter that the route does not read is reported: with an error if it looks like a
 //! mistake, so that a mistyped filter selects nothing, and else with a warning, since clients and proxies add their own.
 
-use ottla_config::suggest::distance;
 use serde::de::{self, DeserializeOwned, Deserializer, Visitor};
+use strsim::osa_distance;
 
 use super::problem::{Outcome, Problem};
 
@@ -43,7 +43,7 @@ impl<'a> Parameters<'a> {
                 .known
                 .iter()
                 .chain(&FLAGS)
-                .any(|meant| distance(&name.to_lowercase(), meant) <= 1)
+                .any(|meant| osa_distance(&name.to_lowercase(), meant) <= 1)
             {
                 return Err(Problem::invalid(line));
             }

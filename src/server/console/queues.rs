@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use ottla_admin::groups::{self, Kind};
-use ottla_admin::join_all;
 use ottla_admin::options::Resource;
 use ottla_admin::queues::letters::Letters;
 use ottla_admin::queues::{self, Counts, Gap, PartitionStatus};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ottla_admin::join_all;
+use futures_util::future::join_all;
 use ottla_broker::api::console::{Answer, Call};
 use ottla_broker::tiers::tiering::usage::{BackupStatus, Usage};
 use ottla_client::CallError;

@@ -7,6 +7,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use wildmatch::WildMatch;
 
 use super::name::METADATA_LOG;
 
@@ -202,10 +203,7 @@ impl FileKind {
 
 impl Row {
     fn matches(&self, name: &str) -> bool {
-        match self.pattern.split_once('*') {
-            Some((prefix, suffix)) => name.starts_with(prefix) && name.ends_with(suffix),
-            None => name == self.pattern,
-        }
+        WildMatch::new(self.pattern).matches(name)
     }
 }
 

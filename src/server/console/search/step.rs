@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use hyper::StatusCode;
-use ottla_admin::join_all;
 use ottla_base::env::erased::Boxed;
 use ottla_base::types::cold::{ColdCollect, ColdSort};
 use ottla_broker::api::console::scan::{Details, GROUPS_MAX, Range, ScanRequest, Scanned};
