@@ -116,6 +116,13 @@ pub fn find(source: &str) -> Result<Vec<Change>, syn::Error> {
     Ok(finder.found)
 }
 
+fn guard_of(arm: &syn::Arm) -> Option<&Expr> {
+    match &arm.pat {
+        syn::Pat::Guard(guarded) => Some(&guarded.guard),
+        _ => None,
+    }
+}
+
 struct Finder<'a> {
     source: &'a str,
     function: String,
@@ -215,7 +222,12 @@ impl<'ast> Visit<'ast> for Finder<'_> {
     fn visit_item_const(&mut self, _: &'ast syn::ItemConst) {}
     fn visit_impl_item_const(&mut self, _: &'ast syn::ImplItemConst) {}
     fn visit_item_static(&mut self, _: &'ast syn::ItemStatic) {}
-    fn visit_pat(&mut self, _: &'ast syn::Pat) {}
+    fn visit_pat(&mut self, pattern: &'ast syn::Pat) {
+        if let syn::Pat::Guard(guarded) = pattern {
+            self.visit_expr(&guarded.guard);
+        }
+    }
+
     fn visit_type(&mut self, _: &'ast Type) {}
     fn visit_attribute(&mut self, _: &'ast Attribute) {}
     fn visit_generic_argument(&mut self, _: &'ast syn::GenericArgument) {}
@@ -258,18 +270,18 @@ impl<'ast> Visit<'ast> for Finder<'_> {
     }
 
     fn visit_expr_match(&mut self, item: &'ast syn::ExprMatch) {
-        let is_wild = |arm: &syn::Arm| matches!(arm.pat, syn::Pat::Wild(_)) && arm.guard.is_none();
+        let is_wild = |arm: &syn::Arm| matches!(arm.pat, syn::Pat::Wild(_));
         if let Some((last, others)) = item.arms.split_last()
             && is_wild(last)
         {
-            for arm in others.iter().filter(|arm| arm.guard.is_none()) {
+            for arm in others.iter().filter(|arm| guard_of(arm).is_none()) {
                 let never = "(never)".to_string();
                 let change = self.change(Rule::ArmLeftOut, Form::Guard, arm.pat.span(), never);
                 self.found.push(Change { at: change.at.end..change.at.end, ..change });
             }
         }
 
-        for (_, guard) in item.arms.iter().filter_map(|arm| arm.guard.as_ref()) {
+        for guard in item.arms.iter().filter_map(guard_of) {
             self.drop_condition(guard, true);
         }
         visit::visit_expr_match(self, item);
