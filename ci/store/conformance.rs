@@ -1,4 +1,4 @@
-//! The conformance test of a store against a server of `ci/store/run`, on the loopback address.
+//! The conformance test of a store against a server of `ci/store`, on the loopback address.
 
 use std::ops::Range;
 use std::sync::Arc;
