@@ -42,4 +42,4 @@ jobs:
         with:
           name: findings-${{ runner.arch }}
           path: sim/data/findings.txt
-      - run: ci/deny advisories
+      - run: ci/scripts/deny advisories

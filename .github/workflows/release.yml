@@ -23,7 +23,7 @@ jobs:
       - uses: actions/checkout@v5
         with: { persist-credentials: false }
       - run: git config --global --add safe.directory "$PWD"
-      - run: ci/tools buildah ca-certificates dpkg-dev python3 python3-venv
+      - run: ci/install buildah ca-certificates dpkg-dev python3 python3-venv
       - run: deploy/release
       - uses: actions/upload-artifact@v4
         with:

@@ -13,7 +13,7 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
 import org.apache.kafka.common.serialization.LongSerializer;
 
 /**
- * Java's producer with its defaults as a load of keyed records, which reports as `steady-records` of ci/clients/go/load does.
+ * Java's producer with its defaults as a load of keyed records, which reports as `steady-records` of ci/tests/clients/go/load does.
  *
  * <p>KeyedJava.java HOST:PORT TOPIC RATE
  */

@@ -1,4 +1,4 @@
-"""Scenarios of groups, transactions and compaction. Their load comes from ci/clients/go/load."""
+"""Scenarios of groups, transactions and compaction. Their load comes from ci/tests/clients/go/load."""
 
 import json
 import re

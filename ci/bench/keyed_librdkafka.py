@@ -1,4 +1,4 @@
-"""librdkafka as a load of keyed records, which reports as `steady-records` of ci/clients/go/load does.
+"""librdkafka as a load of keyed records, which reports as `steady-records` of ci/tests/clients/go/load does.
 
     keyed_librdkafka.py HOST:PORT TOPIC PARTITIONS RATE PRODUCERS [NAME=VALUE...]
 

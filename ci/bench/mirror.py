@@ -154,7 +154,7 @@ def with_mirror_maker(source: brokers.Broker, partitions: int) -> Result:
         properties.write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
         create(copy, f"old.{TOPIC}", partitions)
 
-        jars = kafka_jars.jars("mirror", brokers.ROOT / "ci/engines/mirror/pom.xml")
+        jars = kafka_jars.jars("mirror", brokers.ROOT / "ci/tests/engines/mirror/pom.xml")
         logging = ["-Dlog.level=error", f"-Dlog4j2.configurationFile={kafka_jars.RECIPE}/log4j2.properties"]
         main = "org.apache.kafka.connect.mirror.MirrorMaker"
         records = Ends(source, TOPIC, partitions).total()

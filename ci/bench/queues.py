@@ -1,4 +1,4 @@
-"""The scenario of share groups. Its consumers are those of franz-go, from ci/clients/go/queue."""
+"""The scenario of share groups. Its consumers are those of franz-go, from ci/tests/clients/go/queue."""
 
 import statistics
 import subprocess

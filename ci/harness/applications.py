@@ -2,7 +2,7 @@
 
 It is a member of a group, prints the value of each record, commits, and leaves on SIGTERM. With a target it copies
 the records there in transactions, with its offsets, and may end at any error. In Java these are Kafka's own
-VerifiableConsumer and TransactionalMessageCopier; the others are in ci/clients.
+VerifiableConsumer and TransactionalMessageCopier; the others are in ci/tests/clients.
 """
 
 import functools
@@ -17,7 +17,7 @@ import go_programs
 import kafka_jars
 from brokers import ROOT
 
-CLIENTS = ROOT / "ci/clients"
+CLIENTS = ROOT / "ci/tests/clients"
 
 # A silent member is removed after six seconds in both protocols.
 BROKER_OPTIONS = {

@@ -35,7 +35,7 @@ def provide_ottla(*cargo_arguments: str) -> None:
 
 
 def provide_released() -> None:
-    provide(RELEASED, GIVEN_RELEASED, ["ci/upgrade/build-release"])
+    provide(RELEASED, GIVEN_RELEASED, ["ci/tests/upgrade/build-release"])
 
 
 def provide_simulator() -> None:

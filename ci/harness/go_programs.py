@@ -1,4 +1,4 @@
-"""The programs of ci/clients/go."""
+"""The programs of ci/tests/clients/go."""
 
 import functools
 import subprocess
@@ -9,5 +9,5 @@ from brokers import ROOT, TARGET
 @functools.cache
 def built(name):
     program = TARGET / "ci" / name
-    subprocess.run(["go", "build", "-o", program, f"./{name}"], cwd=ROOT / "ci/clients/go", check=True)
+    subprocess.run(["go", "build", "-o", program, f"./{name}"], cwd=ROOT / "ci/tests/clients/go", check=True)
     return program

@@ -26,14 +26,15 @@ SHARES = {
 DIFFERENTIAL_SHARES = 3
 # One test each.
 ENGINE_SHARES = 11
-# The files of ci/platforms. The virtual machine of the last two runs only a binary for x86-64.
+# The files of ci/tests/platforms. The virtual machine of the last two runs only a binary for x86-64.
 PLATFORMS = ["release", "chart", *(["systemd", "podman"] if platform.machine() == "x86_64" else [])]
 CLIENT_SUITES = ["franz-go", "kafka-python", "librdkafka", "librdkafka-kip848"]
 
 # The package at the root, which has the files of src/ that are in no other crate.
 ROOT_CRATE = "ottla"
-# For each folder of ci/, the crates whose mistakes it is most likely to show. "suites" has the clients' own tests.
+# For each folder of ci/tests, the crates whose mistakes it is most likely to show. "client_suites" has the clients' own tests.
 CRATES = {
+    "client_suites": {"broker", "coordinator", "protocol"},
     "clients": {"base", "broker", "controller", "coordinator", "metadata", "protocol", "storage"},
     "console": {"admin", "server"},
     "differential": {"broker", "config", "controller", "coordinator", "metadata", "protocol"},
@@ -47,13 +48,12 @@ CRATES = {
     "security": {"config", "metadata", "os", "security", "server"},
     # The testkit is in no binary, so any suite would do for it.
     "store": {"os", "storage", "testkit"},
-    "suites": {"broker", "coordinator", "protocol"},
     "upgrade": {ROOT_CRATE, "cli", "config", "controller", "metadata", "storage"},
 }
 
 
 def shares(suite: str, count: int, *arguments: str) -> list[list[str]]:
-    return [["ci/system", f"ci/{suite}", *arguments, f"--share={index}/{count}"] for index in range(count)]
+    return [["ci/system", f"ci/tests/{suite}", *arguments, f"--share={index}/{count}"] for index in range(count)]
 
 
 def parts(cycle: int) -> list[list[str]]:
@@ -66,8 +66,8 @@ def parts(cycle: int) -> list[list[str]]:
     commands += shares("differential", 1, "-k", "under_each_policy")
 
     commands += shares("engines", ENGINE_SHARES, f"--nodes={3 if cycle % 2 else 1}")
-    commands += [["ci/system", "ci/platforms", "-k", f"test_{name}.py"] for name in PLATFORMS]
-    return commands + [["ci/suites/run", suite, f"--number={cycle}"] for suite in CLIENT_SUITES]
+    commands += [["ci/system", "ci/tests/platforms", "-k", f"test_{name}.py"] for name in PLATFORMS]
+    return commands + [["ci/tests/client_suites/run", suite, f"--number={cycle}"] for suite in CLIENT_SUITES]
 
 
 def part(number: int) -> list[str]:
@@ -76,7 +76,7 @@ def part(number: int) -> list[str]:
 
 
 def suite_of(command: list[str]) -> str:
-    return "suites" if command[0] == "ci/suites/run" else command[1].removeprefix("ci/")
+    return "client_suites" if command[0] == "ci/tests/client_suites/run" else command[1].removeprefix("ci/tests/")
 
 
 def git(root: Path, *arguments: str) -> list[str]:

@@ -1,4 +1,4 @@
-"""The REST API of a node's schema registry, and the command line of the Java programs in ci/schemas."""
+"""The REST API of a node's schema registry, and the command line of the Java programs in ci/tests/schemas."""
 
 import http.client
 import json
@@ -10,7 +10,7 @@ import brokers
 import kafka_jars
 
 LISTENER = {"schema.registry.listener": "127.0.0.1:0"}
-JAVA = brokers.ROOT / "ci/schemas/java"
+JAVA = brokers.ROOT / "ci/tests/schemas/java"
 
 
 class Registry:

@@ -17,7 +17,7 @@ SUITES_FOR_KAFKA = {"clients", "differential", "engines"}
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("system tests")
-    group.addoption("--core", action="store_true", help="only the tests of ci/core.txt; a skip fails")
+    group.addoption("--core", action="store_true", help="only the tests of ci/tests/core.txt; a skip fails")
     group.addoption("--share", type=Share.parse, metavar="I/N", help="every N-th of the tests outside the core")
     group.addoption("--broker", choices=["ottla", "kafka"], default="ottla", help="the broker under test")
     group.addoption("--nodes", type=int, choices=[1, 3], default=1, help="how many nodes an engine gets")
@@ -173,4 +173,4 @@ class Results:
         if test in self.summing_up:
             test = test.partition("::")[0]
             words += ["--core"] if option.core else []
-        return shlex.join([*words, f"ci/{test}"])
+        return shlex.join([*words, f"ci/tests/{test}"])

@@ -14,7 +14,7 @@
 //! `log-start-offset-checkpoint` is not judged.
 //!
 //! A file that `FileKind` in `src/storage/directory/file_kinds.rs` does not know fails the sweep,
-//! and so does a usual kind that the node lacks. `ci/operations/test_damaged_files.py` reads the
+//! and so does a usual kind that the node lacks. `ci/tests/operations/test_damaged_files.py` reads the
 //! same table, and damages the files of real processes.
 
 use std::io;

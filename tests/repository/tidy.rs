@@ -128,7 +128,7 @@ const BANNED: &[(&str, &str)] = &[
     ("eprintln!", "tracing"),
 ];
 
-/// `ci/other-systems` finds the calls that this list lacks.
+/// `ci/scripts/other-systems` finds the calls that this list lacks.
 const LINUX_ONLY: &[&str] = &[
     "\"/proc",
     "\"/sys",

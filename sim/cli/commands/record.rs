@@ -12,7 +12,7 @@
 //! `--address` takes all brokers of a cluster, and with `--groups` the members of groups take part.
 //! `--kill` is a shell command that kills the broker. A supervisor must start it again. Without
 //! one, `judge --calm` also holds the broker to `NoErrorsWithoutFaults`.
-//! `ci/clients/test_history.py` does both with Ottla, and `--calm` with a real Kafka.
+//! `ci/tests/clients/test_history.py` does both with Ottla, and `--calm` with a real Kafka.
 //!
 //! Transactional producers take part, too. A real Kafka passes with three exceptions. Each is a
 //! known weakness, which Ottla does not have:

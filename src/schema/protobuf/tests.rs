@@ -1,4 +1,4 @@
-//! Protobuf schemas and records, through `Dialect`. `ci/schemas/protobuf_oracle.py` compares them with protoc.
+//! Protobuf schemas and records, through `Dialect`. `ci/tests/schemas/protobuf_oracle.py` compares them with protoc.
 
 mod bad_input;
 mod compatibility;
