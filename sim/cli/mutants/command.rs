@@ -13,7 +13,7 @@ use ottla_weaver::patch::{PATCHES_DIR, Patch};
 use ottla_weaver::workshop::Workshop;
 use serde::Serialize;
 
-use super::generated::{Generated, GeneratedRun};
+use super::generated::Generated;
 use super::planted::{Planted, open_workshop};
 use super::table::{Row, Summary};
 use super::trial::{self, Alarm, Effort, Trial};
@@ -121,33 +121,23 @@ pub fn run(arguments: &Arguments, first_seed: u64) -> i32 {
             return MISUSED;
         }
     };
-    let mut planted = None;
     let mut generated_passed = true;
-    if arguments.generated.is_wanted() {
-        match run_generated(arguments, &workshop, first_seed) {
-            Ok(GeneratedRun { built, fails, .. }) => {
-                planted = Some(built);
-                generated_passed = !fails;
-            }
-            // The planted bugs are tried all the same, in a build without these changes.
-            Err(error) => {
-                eprintln!("{error}");
-                generated_passed = false;
-            }
-        }
+    if arguments.generated.is_wanted()
+        && let Err(error) = run_generated(arguments, &workshop, first_seed)
+    {
+        eprintln!("{error}");
+        generated_passed = false;
     }
     if !arguments.wants_planted() {
         return if generated_passed { 0 } else { Kind::Harness as i32 };
     }
-    if planted.is_none() && arguments.patch.is_none() {
-        match Planted::current(&workshop) {
-            Ok(built) => planted = Some(built),
-            Err(error) => {
-                eprintln!("{error}");
-                return Kind::Harness as i32;
-            }
+    let planted = match arguments.patch.is_none().then(|| Planted::current(&workshop)).transpose() {
+        Ok(planted) => planted,
+        Err(error) => {
+            eprintln!("{error}");
+            return Kind::Harness as i32;
         }
-    }
+    };
     println!("{} mutants, searches begin with seed {first_seed}", mutants.len());
     let rows = try_all(&mutants, planted.as_ref(), &workshop, arguments, first_seed);
     let summary = Summary::new(first_seed, rows);
@@ -165,17 +155,13 @@ pub fn run(arguments: &Arguments, first_seed: u64) -> i32 {
     }
 }
 
-fn run_generated(
-    arguments: &Arguments,
-    workshop: &Workshop,
-    seed: u64,
-) -> Result<GeneratedRun, String> {
-    let run = arguments.generated.run(workshop, seed, arguments.jobs)?;
-    println!("\n{}", run.summary.text());
+fn run_generated(arguments: &Arguments, workshop: &Workshop, seed: u64) -> Result<(), String> {
+    let summary = arguments.generated.run(workshop, seed, arguments.jobs)?;
+    println!("\n{}", summary.text());
     if let Some(path) = &arguments.json {
-        write(path, &run.summary).map_err(|error| format!("{}: {error}", path.display()))?;
+        write(path, &summary).map_err(|error| format!("{}: {error}", path.display()))?;
     }
-    Ok(run)
+    Ok(())
 }
 
 fn chosen(arguments: &Arguments) -> Result<Vec<Mutant>, String> {

@@ -4,10 +4,8 @@
 //! All changes are woven into one copy of the source, each behind a number that the environment
 //! names, and are compiled together. What the compiler refuses is taken out again.
 //!
-//! - `--worklist` tries the changes of the core, which each woven build holds. It prints the score
-//!   of each area and the survivors, and fails for none of them.
-//! - `--generated N` builds a sample by all rules, from any layer, and also asks the ordinary
-//!   tests. It exits with 24 if a change is not noticed, and not in `sim/data/mutants/equivalent.txt`.
+//! `--worklist` tries the changes of the core, which each woven build holds. It prints the score of
+//! each area and the survivors, and fails for none of them.
 //!
 //! `simulated` has the trials, and `pool` decides which changes run together.
 
@@ -21,9 +19,8 @@ use std::time::Duration;
 
 use clap::Args;
 use ottla_sim_world::prng::{Prng, Subsystem};
-use ottla_weaver::generated::{Changes, area_of, is_area, is_product, words};
-use ottla_weaver::sites;
-use ottla_weaver::weave::{self, Numbered};
+use ottla_weaver::generated::{Changes, area_of, is_area, words};
+use ottla_weaver::weave::Numbered;
 use ottla_weaver::workshop::Workshop;
 
 use self::equivalent::Equivalents;
@@ -32,117 +29,48 @@ use self::report::{Judged, Summary};
 use self::simulated::Bench;
 use super::planted::Planted;
 
-mod cargo_test;
 mod equivalent;
 mod pool;
 mod reached;
 mod report;
 mod simulated;
 
-/// The layers whose behaviour the simulator sees.
-const LAYERS: [&str; 12] = [
-    "quorum",
-    "metadata",
-    "controller",
-    "partition",
-    "log",
-    "peers",
-    "replication",
-    "coordination",
-    "tiers",
-    "queues",
-    "broker",
-    "api",
-];
-
-/// The crates of `src/` that hold several layers. Each other crate is one layer.
-const LAYERED_CRATES: [&str; 8] =
-    ["base", "broker", "client", "config", "controller", "schema", "server", "storage"];
+/// The crates of the core, each of which holds several layers.
+const LAYERED_CRATES: [&str; 3] = ["broker", "controller", "storage"];
 
 #[derive(Args, Clone)]
 pub struct Generated {
-    /// So many small changes by rule. Planted bugs run after them only if some are chosen
-    #[arg(long, group = "by_rule", conflicts_with = "patch")]
-    generated: Option<usize>,
     /// Try the generated changes of the core, and print the scores and the survivors
-    #[arg(long, group = "by_rule", conflicts_with_all = ["patch", "without_tests"])]
+    #[arg(long, conflicts_with = "patch")]
     worklist: bool,
     /// Only so many of each area, which --seed draws
-    #[arg(long, requires = "by_rule", conflicts_with = "generated")]
+    #[arg(long, requires = "worklist")]
     per_area: Option<usize>,
     /// Seeds that judge them, beside as many of the gate, the walks, the drills and the corpus
-    #[arg(long, requires = "by_rule", default_value_t = 300)]
+    #[arg(long, requires = "worklist", default_value_t = 300)]
     generated_seeds: u64,
     /// Minutes after which no further run begins to judge them
-    #[arg(long, requires = "by_rule", default_value_t = 10)]
+    #[arg(long, requires = "worklist", default_value_t = 10)]
     generated_minutes: u64,
-    /// Files that changed since this commit come first; a worklist has only the changed functions
-    #[arg(long, requires = "by_rule")]
+    /// Only in the functions that have changed since this commit
+    #[arg(long, requires = "worklist")]
     since: Option<String>,
     /// Only in these folders and files below src/, with or without the crate: storage/log, or log
-    #[arg(long, requires = "by_rule", value_delimiter = ',')]
+    #[arg(long, requires = "worklist", value_delimiter = ',')]
     within: Vec<String>,
-    /// Do not run the ordinary tests on what the simulator missed
-    #[arg(long, requires = "by_rule")]
-    without_tests: bool,
     /// The `--json` of an earlier run: what the simulator noticed there is not tried again
-    #[arg(long, requires = "by_rule")]
+    #[arg(long, requires = "worklist")]
     resume: Option<PathBuf>,
-}
-
-/// What came of the generated changes.
-pub struct GeneratedRun {
-    /// The simulator with these changes. It has the planted bugs, too.
-    pub built: Planted,
-    pub summary: Summary,
-    pub fails: bool,
 }
 
 impl Generated {
     pub fn is_wanted(&self) -> bool {
-        self.generated.is_some() || self.worklist
+        self.worklist
     }
 
-    pub fn run(&self, workshop: &Workshop, seed: u64, jobs: u64) -> Result<GeneratedRun, String> {
-        let Some(count) = self.generated else {
-            let changes = self.choose_worklist(workshop, seed)?;
-            let built = Planted::current(workshop)?;
-            let summary = self.judge(changes, &built, workshop, seed, jobs)?;
-            return Ok(GeneratedRun { built, summary, fails: false });
-        };
-
-        let sample = self.draw_sample(count, seed)?;
-        // The ordinary tests are built from the copy later, so it must stay as it is until then.
-        let _lock = workshop.lock()?;
-        let built = Planted::with_sample(workshop, &sample)?;
-        let summary = self.judge(sample.all, &built, workshop, seed, jobs)?;
-        Ok(GeneratedRun { built, fails: summary.has_missed(), summary })
-    }
-
-    fn draw_sample(&self, count: usize, seed: u64) -> Result<Changes, String> {
-        let sources = sources(&self.within)?;
-        let mut all = Vec::new();
-        for (path, source) in &sources {
-            let found = sites::find(source).map_err(|error| format!("{path}: {error}"))?;
-            let numbered = |change| Numbered { number: 0, path: path.clone(), change };
-            all.extend(found.into_iter().map(numbered));
-        }
-        if all.is_empty() {
-            let within = self.within.join(",");
-            let expected = "a folder or a file below src/";
-            return Err(format!("--within {within} has no code to change: name {expected}"));
-        }
-
-        let mut all = shuffled(all, seed);
-        if let Some(revision) = &self.since {
-            let changed = changed_lines(revision)?;
-            all.sort_by_key(|each| !changed.contains_key(&each.path));
-        }
-
-        let (places, files) = (all.len(), sources.len());
-        println!("{count} changes by rule, of {places} in {files} files, seed {seed}");
-        let candidates = all.into_iter().map(|each| (each.path, each.change));
-        Ok(Changes { all: weave::choose(candidates, count), sources })
+    pub fn run(&self, workshop: &Workshop, seed: u64, jobs: u64) -> Result<Summary, String> {
+        let changes = self.choose_worklist(workshop, seed)?;
+        self.judge(changes, &Planted::current(workshop)?, workshop, seed, jobs)
     }
 
     fn choose_worklist(&self, workshop: &Workshop, seed: u64) -> Result<Vec<Numbered>, String> {
@@ -203,27 +131,8 @@ impl Generated {
         let seeds = first_seed..first_seed.saturating_add(self.generated_seeds);
         let limit = Duration::from_secs(self.generated_minutes.min(1 << 30) * 60);
         let seeds = simulated::judge(&pool, &bench, seeds, limit, jobs)?;
-        if !self.worklist && !self.without_tests && pool.unnoticed() > 0 {
-            cargo_test::judge(&pool, workshop, jobs)?;
-        }
         Ok(Summary { first_seed, seeds, refused, judged: pool.into_judged() })
     }
-}
-
-/// Files of `src/`, by their paths below the repository.
-fn sources(within: &[String]) -> Result<BTreeMap<String, String>, String> {
-    let wanted = match within {
-        [] => LAYERS.map(str::to_string).to_vec(),
-        some => some.to_vec(),
-    };
-    let listed = git(&["ls-files", "src/*.rs"])?;
-    let is_wanted =
-        |path: &&str| is_product(path) && wanted.iter().any(|place| is_within(path, place));
-    let read = |path: &str| {
-        let text = std::fs::read_to_string(path).map_err(|error| format!("{path}: {error}"))?;
-        Ok((path.to_string(), text))
-    };
-    listed.lines().filter(is_wanted).map(read).collect()
 }
 
 /// The path of a file from its layer on: `log/read.rs` for `src/storage/log/read.rs`.

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use ottla_weaver::generated::Changes;
-use ottla_weaver::planted::{self, Bugs};
+use ottla_weaver::planted;
 use ottla_weaver::programs;
 use ottla_weaver::weave::VARIABLE;
-use ottla_weaver::workshop::{Goal, SIMULATOR, Workshop, install};
+use ottla_weaver::workshop::{SIMULATOR, Workshop};
 
 use super::Mutant;
 use crate::commands::process::Program;
@@ -30,17 +30,6 @@ impl Planted {
 
         let refused = workshop.refused_in(&Changes::of_core(workshop)?);
         Ok(Planted { path: workshop.bin().join(SIMULATOR), refused, numbers })
-    }
-
-    /// Builds one that has other generated changes. The caller holds the lock of the workshop.
-    pub fn with_sample(workshop: &Workshop, sample: &Changes) -> Result<Planted, String> {
-        let bugs = Bugs::read(workshop)?;
-        let refused =
-            bugs.compile_with(workshop, Goal::Simulator, &|refused| sample.weave(refused))?;
-
-        let path = workshop.runs().join("planted");
-        install(&workshop.built(SIMULATOR), &path)?;
-        Ok(Planted { path, refused, numbers: bugs.numbers })
     }
 
     /// `None`: this simulator does not hold it.

@@ -1,7 +1,6 @@
 //! Reads what cargo says with `--message-format json`: a line for each message. Pure.
 
 use std::ops::Range;
-use std::path::PathBuf;
 
 use serde_json::Value;
 
@@ -27,13 +26,6 @@ pub fn errors(output: &[u8]) -> (Vec<Place>, String) {
     (places, text)
 }
 
-/// The programs that hold tests.
-pub fn test_programs(output: &[u8]) -> Vec<PathBuf> {
-    let is_test = |message: &Value| message["profile"]["test"] == true;
-    let program = |message: Value| Some(PathBuf::from(message["executable"].as_str()?));
-    lines(output).filter(is_test).filter_map(program).collect()
-}
-
 fn items(array: &Value) -> impl Iterator<Item = &Value> {
     array.as_array().into_iter().flatten()
 }
@@ -55,10 +47,7 @@ mod tests {
     fn errors_have_places_and_warnings_do_not_count() {
         let output = br#"{"reason":"compiler-message","message":{"level":"warning","spans":[],"rendered":"w"}}
 {"reason":"compiler-message","message":{"level":"error","rendered":"mismatched","spans":[{"file_name":"src/a.rs","byte_start":3,"byte_end":9}]}}
-{"reason":"compiler-artifact","profile":{"test":true},"executable":"/t/main"}
-{"reason":"compiler-artifact","profile":{"test":false},"executable":"/t/ottla"}
 "#;
         assert_eq!(errors(output), (vec![("src/a.rs".to_string(), 3..9)], "mismatched".into()));
-        assert_eq!(test_programs(output), [PathBuf::from("/t/main")]);
     }
 }

@@ -68,7 +68,7 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// All changes of the core, by the rules that the compiler nearly always accepts.
+    /// All changes of the core.
     pub fn of_core(workshop: &Workshop) -> Result<Changes, String> {
         let mut changes = Changes::default();
         let paths = workshop.list(&["src/*.rs"])?;
@@ -107,15 +107,14 @@ pub fn area_of(path: &str) -> Option<&'static str> {
 }
 
 /// Whether the file has code of the broker, and not of its tests or its build.
-pub fn is_product(path: &str) -> bool {
+fn is_product(path: &str) -> bool {
     let has_tests = path.ends_with("tests.rs") || path.contains("tests/");
     !has_tests && !path.ends_with("testing.rs") && !path.ends_with("/build.rs")
 }
 
 fn is_for_core(change: &Change) -> bool {
     match change.rule {
-        Rule::ConditionNegated | Rule::ConditionDropped => true,
-        Rule::Comparison => change.moves_bound(),
+        Rule::ConditionNegated | Rule::ConditionDropped | Rule::Comparison => true,
         Rule::StatementLeftOut | Rule::AwaitLeftOut => {
             // Assertions and probes only watch the broker.
             let text = &change.original;
@@ -123,13 +122,12 @@ fn is_for_core(change: &Change) -> bool {
             let is_needed = NEEDED_BY_COMPILER.iter().any(|start| text.starts_with(start));
             !is_idle && !is_needed
         }
-        _ => false,
     }
 }
 
 /// The name of a change, which outlives changes of other code: `FILE | FUNCTION | BEFORE => AFTER`.
 pub fn key(path: &str, change: &Change) -> String {
-    words(path, change, &format!("{}{}", change.before, change.original))
+    words(path, change, &change.original)
 }
 
 pub fn words(path: &str, change: &Change, original: &str) -> String {

@@ -68,8 +68,8 @@ impl Bugs {
         workshop.keep_refused(&core, &(&known | &refused))
     }
 
-    /// The same with other generated changes. `generated` makes their files, without those that
-    /// the compiler has refused so far. Returns all that were refused.
+    /// `generated` makes the files of the generated changes, without those that the compiler has
+    /// refused so far. Returns all that were refused.
     pub fn compile_with(
         &self,
         workshop: &Workshop,
@@ -242,8 +242,7 @@ impl<'ast> Visit<'ast> for Finder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sites::find;
-    use crate::weave::choose;
+    use crate::weave::all_changes;
 
     const SOURCE: &str = "const A: u8 = 1;\nfn f() -> u8 { A }\nfn g() { f(); }\n";
 
@@ -272,8 +271,7 @@ mod tests {
 
     #[test]
     fn generated_changes_stay_in_the_version_without_a_planted_bug() {
-        let changes = find(SOURCE).unwrap().into_iter().map(|change| (String::new(), change));
-        let changes = choose(changes, 100);
+        let changes = all_changes(SOURCE);
         let base = weave(SOURCE, &changes.iter().collect::<Vec<_>>());
         let bug = version(FIRST_NUMBER, "{ A }", "{ 7 }");
         let woven = Functions::of(SOURCE.to_string()).unwrap().woven(&[bug], &base);

@@ -47,28 +47,11 @@ impl Woven {
     }
 }
 
-/// Whether two changes overlap, and neither lies within the other.
-fn collide(a: &Change, b: &Change) -> bool {
-    let crosses =
-        |a: &Range<usize>, b: &Range<usize>| a.start < b.start && b.start < a.end && a.end < b.end;
-    crosses(&a.at, &b.at) || crosses(&b.at, &a.at)
-}
-
-/// Takes changes in their order, as long as they do not collide, up to `count`, and numbers them
-/// from 1 on.
-pub fn choose(candidates: impl Iterator<Item = (String, Change)>, count: usize) -> Vec<Numbered> {
-    let mut chosen: Vec<Numbered> = vec![];
-    for (path, change) in candidates {
-        if chosen.len() == count {
-            break;
-        }
-        let is_free =
-            !chosen.iter().any(|other| other.path == path && collide(&other.change, &change));
-        if is_free {
-            chosen.push(Numbered { number: chosen.len() as u32 + 1, path, change });
-        }
-    }
-    chosen
+/// All changes of `source`, numbered from 1 on.
+#[cfg(test)]
+pub fn all_changes(source: &str) -> Vec<Numbered> {
+    let numbered = |(number, change)| Numbered { number, path: "src/a.rs".to_string(), change };
+    (1..).zip(crate::sites::find(source).unwrap()).map(numbered).collect()
 }
 
 /// Weaves `changes`, all of one file, into its `source`.
@@ -76,7 +59,7 @@ pub fn weave(source: &str, changes: &[&Numbered]) -> Woven {
     // Outer changes come first. A comparison is split into two arguments, so it is the innermost.
     let mut changes = changes.to_vec();
     changes.sort_by_key(|Numbered { change, .. }| {
-        (change.at.start, !change.at.is_empty(), Reverse(change.at.end), change.moves_bound())
+        (change.at.start, Reverse(change.at.end), change.moves_bound())
     });
 
     let mut edits = Vec::new();
@@ -91,9 +74,7 @@ pub fn weave(source: &str, changes: &[&Numbered]) -> Woven {
         if let Some((operator, comma)) = within {
             edit(operator, 0, comma);
         }
-        if !after.is_empty() {
-            edit(end..end, -depth, after);
-        }
+        edit(end..end, -depth, after);
     }
     edits.sort_by_key(|edit| (edit.replaced.start, edit.order));
 
@@ -157,29 +138,13 @@ pub fn blamed_between(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sites::find;
 
     const SOURCE: &str = "fn f(a: u32) -> bool { go(); a < 7 }";
-
-    fn candidates() -> impl Iterator<Item = (String, Change)> {
-        find(SOURCE).unwrap().into_iter().map(|change| ("src/a.rs".to_string(), change))
-    }
-
-    #[test]
-    fn only_changes_that_cross_are_not_chosen_together() {
-        assert_eq!(choose(candidates(), 100).len(), candidates().count());
-        assert_eq!(choose(candidates(), 1).len(), 1);
-
-        let found = find("fn f() { a()?; b()?; c()?; }").unwrap();
-        let chosen = choose(found.iter().map(|change| (String::new(), change.clone())), 100);
-        assert_eq!(chosen.len(), found.len() - 1, "of two swaps of b, one is left out");
-    }
 
     #[test]
     fn changes_nest() {
         let source = "fn f() { if a < b { go(); } }";
-        let found = find(source).unwrap().into_iter().map(|change| (String::new(), change));
-        let chosen = choose(found, 100);
+        let chosen = all_changes(source);
 
         let woven = weave(source, &Vec::from_iter(&chosen));
 
@@ -190,7 +155,7 @@ mod tests {
 
     #[test]
     fn all_that_is_woven_is_code_and_is_found_again() {
-        let chosen = choose(candidates(), 100);
+        let chosen = all_changes(SOURCE);
         let woven = weave(SOURCE, &chosen.iter().collect::<Vec<_>>());
         syn::parse_file(&woven.text).unwrap();
 

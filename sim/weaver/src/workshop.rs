@@ -215,16 +215,6 @@ impl Workshop {
         Ok(files)
     }
 
-    /// Builds the ordinary tests from the copy as it is.
-    pub fn compile_tests(&self) -> Result<Vec<PathBuf>, String> {
-        let mut cargo = self.cargo("test", "tests");
-        cargo.args(["--quiet", "--message-format", "json"]);
-        let output = cargo.args(["--no-run", "--lib", "--test", "main"]).output();
-        let output = output.map_err(|error| format!("cargo does not run: {error}"))?;
-        succeeded(&output)?;
-        Ok(compiler::test_programs(&output.stdout))
-    }
-
     fn cargo_for(&self, goal: Goal) -> Command {
         let mut cargo = match goal {
             Goal::Check => self.cargo("check", "build"),

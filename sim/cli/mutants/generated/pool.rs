@@ -43,20 +43,13 @@ impl Pool {
 
     /// The names of the changes that the simulator has noticed, each with its command.
     pub fn catches(&self) -> Vec<(String, String)> {
-        let catch = |judged: &Judged| match judged.noticed.as_ref()? {
-            Noticed::Simulator { command, .. } => Some((judged.key.clone(), command.clone())),
-            Noticed::Tests { .. } => None,
-        };
+        let catch =
+            |judged: &Judged| Some((judged.key.clone(), judged.noticed.as_ref()?.command.clone()));
         self.lock().iter().filter_map(catch).filter(|(_, command)| !command.is_empty()).collect()
     }
 
-    /// Tries the unnoticed changes that a seed or a test comes by. `run` gets the numbers of those that are to
-    /// be in force, with commas between them.
-    pub fn judge(&self, reached: &Reached, shuffle: u64, run: impl Fn(&str) -> Option<Noticed>) {
-        self.judge_until(reached, shuffle, None, run);
-    }
-
-    /// As `judge`. No further run begins after the deadline.
+    /// Tries the unnoticed changes that a seed comes by. `run` gets the numbers of those that are to
+    /// be in force, with commas between them. No further run begins after the deadline.
     pub fn judge_until(
         &self,
         reached: &Reached,
@@ -119,10 +112,10 @@ mod tests {
     fn noticed(fails: impl Fn(&[&str]) -> bool) -> (Vec<u32>, u32) {
         let all = (1..=100).map(|number| Judged { number, runs: 12, ..judged("src/log.rs", None) });
         let (pool, runs) = (Pool::new(all.collect()), Cell::new(0));
-        pool.judge(&Reached((1..=60).collect()), 1, |numbers| {
+        pool.judge_until(&Reached((1..=60).collect()), 1, None, |numbers| {
             runs.set(runs.get() + 1);
             let numbers: Vec<&str> = numbers.split(',').collect();
-            fails(&numbers).then(|| Noticed::Tests { first_failed: "t".to_string() })
+            fails(&numbers).then(super::super::report::tests::noticed)
         });
         let noticed = pool.into_judged().into_iter().filter(|judged| judged.noticed.is_some());
         (noticed.map(|judged| judged.number).collect(), runs.get())

@@ -12,20 +12,13 @@ use serde::{Deserialize, Serialize};
 use super::equivalent::Equivalents;
 use super::path_from_layer;
 
-/// Who noticed a change.
+/// The check and the run that have noticed a change.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Noticed {
-    Simulator {
-        by: String,
-        seed: u64,
-        /// The arguments of the simulator that show it.
-        #[serde(default)]
-        command: String,
-    },
-    Tests {
-        first_failed: String,
-    },
+pub struct Noticed {
+    pub by: String,
+    pub seed: u64,
+    /// The arguments of the simulator that show it.
+    pub command: String,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -38,7 +31,7 @@ pub struct Judged {
     pub key: String,
     /// Whether that list has it. It is judged like the others, because the list may be wrong.
     pub is_listed: bool,
-    /// The simulated runs and tests to which the change would make a difference, and which passed.
+    /// The simulated runs to which the change would make a difference, and which passed.
     pub runs: u32,
     /// `None`: nobody. It is equivalent, or a check is missing.
     pub noticed: Option<Noticed>,
@@ -57,7 +50,6 @@ pub struct Summary {
 struct Counts {
     all: usize,
     simulator: usize,
-    tests: usize,
     equivalent: usize,
 }
 
@@ -72,10 +64,9 @@ impl Judged {
     pub fn line(&self) -> String {
         let Judged { number, path, line, rule, key, is_listed, runs, noticed } = self;
         let noticed = match noticed {
-            Some(Noticed::Simulator { by, command, .. }) => {
-                format!("simulator, {by} in `{command}` after {runs} others")
+            Some(Noticed { by, command, .. }) => {
+                format!("{by} in `{command}` after {runs} others")
             }
-            Some(Noticed::Tests { first_failed }) => format!("tests, {first_failed}"),
             None => format!("NOT NOTICED in {runs} runs that come by"),
         };
         let change = key.splitn(3, " | ").nth(2).unwrap_or_default();
@@ -102,19 +93,13 @@ impl Summary {
     /// Two changes may have one key. Then both must have been noticed.
     pub fn noticed_by_simulator(&self, key: &str) -> Option<Noticed> {
         let same = self.judged.iter().filter(|judged| judged.key == key);
-        let noticed = same.map(|judged| {
-            judged.noticed.clone().filter(|by| matches!(by, Noticed::Simulator { .. }))
-        });
+        let noticed = same.map(|judged| judged.noticed.clone());
         noticed.collect::<Option<Vec<_>>>()?.pop()
     }
 
     /// The changes that nothing has noticed, and that are not listed as equivalent.
     fn missed(&self) -> impl Iterator<Item = &Judged> {
         self.judged.iter().filter(|judged| judged.noticed.is_none() && !judged.is_listed)
-    }
-
-    pub fn has_missed(&self) -> bool {
-        self.missed().next().is_some()
     }
 
     pub fn text(&self) -> String {
@@ -124,23 +109,21 @@ impl Summary {
                 let counts = layers.entry(layer).or_default();
                 counts.all += 1;
                 match judged.noticed {
-                    Some(Noticed::Simulator { .. }) => counts.simulator += 1,
-                    Some(Noticed::Tests { .. }) => counts.tests += 1,
+                    Some(_) => counts.simulator += 1,
                     None => counts.equivalent += usize::from(judged.is_listed),
                 }
             }
         }
         let mut text = format!("{} trials, with seeds from {} on\n\n", self.seeds, self.first_seed);
-        text += "| layer | changes | equivalent | simulator | tests | not noticed |\n";
-        text += "|---|---|---|---|---|---|\n";
-        for (layer, Counts { all, simulator, tests, equivalent }) in layers {
+        text += "| layer | changes | equivalent | noticed | not noticed |\n";
+        text += "|---|---|---|---|---|\n";
+        for (layer, Counts { all, simulator, equivalent }) in layers {
             let others = all - equivalent;
             let percent = |part: usize| format!("{part} ({} %)", 100 * part / others.max(1));
-            let survivors = percent(others - simulator - tests);
+            let survivors = percent(others - simulator);
             text += &format!(
-                "| {layer} | {all} | {equivalent} | {} | {} | {survivors} |\n",
-                percent(simulator),
-                percent(tests)
+                "| {layer} | {all} | {equivalent} | {} | {survivors} |\n",
+                percent(simulator)
             );
         }
         text += "\nNot noticed, the most triggered first. Each needs a check, or its condition can \
@@ -159,13 +142,17 @@ impl Summary {
 pub mod tests {
     use super::*;
 
+    pub fn noticed() -> Noticed {
+        Noticed { by: "RecordsIntact".to_string(), seed: 1, command: "replay 1".to_string() }
+    }
+
     pub fn judged(path: &str, noticed: Option<Noticed>) -> Judged {
         let key = format!("{path} | f | a => b");
         Judged {
             number: 1,
             path: path.to_string(),
             line: 7,
-            rule: Rule::Bound,
+            rule: Rule::Comparison,
             key,
             is_listed: false,
             runs: 3,
@@ -174,21 +161,8 @@ pub mod tests {
     }
 
     #[test]
-    fn a_change_is_missed_unless_it_is_noticed_or_listed() {
-        let has_missed =
-            |judged| Summary { first_seed: 1, seeds: 3, refused: 0, judged }.has_missed();
-        let unnoticed = judged("src/storage/log.rs", None);
-        let listed = Judged { is_listed: true, ..unnoticed.clone() };
-        let caught =
-            judged("src/storage/log.rs", Some(Noticed::Tests { first_failed: "t".into() }));
-
-        assert!(!has_missed(vec![caught.clone(), listed.clone()]));
-        assert!(has_missed(vec![caught, listed, unnoticed]));
-    }
-
-    #[test]
     fn counts_by_layer_and_names_the_survivors() {
-        let caught = Noticed::Tests { first_failed: "t".to_string() };
+        let caught = noticed();
         let judged = vec![
             judged("src/storage/log/append.rs", Some(caught)),
             judged("src/storage/log.rs", None),
@@ -196,7 +170,7 @@ pub mod tests {
             Judged { runs: 4, ..judged("src/broker/api/fetch.rs", None) },
         ];
         let text = Summary { first_seed: 1, seeds: 3, refused: 0, judged }.text();
-        assert!(text.contains("| log | 3 | 1 | 0 (0 %) | 1 (50 %) | 1 (50 %) |"), "{text}");
+        assert!(text.contains("| log | 3 | 1 | 1 (50 %) | 1 (50 %) |"), "{text}");
         assert!(
             text.contains("| together | 4 |") && text.contains("src/storage/log.rs | f | a => b")
         );

@@ -154,7 +154,7 @@ impl Bench {
         reached.0.retain(|number| only.is_empty() || only.contains(number));
         pool.judge_until(&reached, index, Some(deadline), |numbers| {
             let by = caught_by(&self.run(command, (VARIABLE, numbers.as_ref()), limit).ok()?)?;
-            Some(Noticed::Simulator { by, seed: seed_of(command), command: command.clone() })
+            Some(Noticed { by, seed: seed_of(command), command: command.clone() })
         });
         Ok(true)
     }
