@@ -1,11 +1,13 @@
 //! The times of records: kept as they were sent or given by the broker, and found again by
 //! ListOffsets.
 
+use std::collections::BTreeMap;
+
 use ottla_sim_invariants::Invariant::{IndexMatchesLog, RecordsIntact};
 use ottla_sim_invariants::cases::{Cases, Rule};
 use ottla_sim_invariants::causes::Standing;
 use ottla_sim_invariants::{Invariant, Violation};
-use ottla_sim_world::history::HistoryEvent;
+use ottla_sim_world::history::{HistoryEvent, Operation, topic_name};
 
 use super::history_index::{BatchOutcome, HistoryIndex, Log};
 use super::records::ReadRecord;
@@ -35,6 +37,15 @@ struct TimestampChecker<'a> {
     shown: &'a [ReadRecord],
     /// Any answer may be of a former leader that does not have the latest records.
     cut_off: bool,
+}
+
+/// A leader may have moved its start for this request, and lost its place before a follower heard of
+/// that. Its searches then pass over records that the next leader serves again.
+struct UncertainDeletion {
+    /// The place of the request in the history.
+    place: usize,
+    /// The request may have deleted the records below this offset.
+    before: i64,
 }
 
 impl TimestampChecker<'_> {
@@ -125,6 +136,7 @@ impl TimestampChecker<'_> {
                 newest_ms
             })
             .collect();
+        let deletions = self.uncertain_deletions();
         let mut compared = 0;
         for &place in &self.log.entries {
             let HistoryEvent::Listed { timestamp, offset, found_ms, asked, .. } =
@@ -144,7 +156,11 @@ impl TimestampChecker<'_> {
                 None => self.log.ends.before(asked).map_or(0, |end| end.offset),
             };
             let below = kept.partition_point(|(offset, _)| *offset < reached);
-            let missed = below > 0 && newest[below - 1] >= timestamp;
+            let earlier = deletions.iter().filter(|deletion| deletion.place < place);
+            let start_max = earlier.map(|deletion| deletion.before).max().unwrap_or(i64::MIN);
+            let is_missed = |(offset, ms): &(i64, i64)| *offset >= start_max && *ms >= timestamp;
+            let missed =
+                below > 0 && newest[below - 1] >= timestamp && kept[..below].iter().any(is_missed);
             let wrong = offset.is_some_and(|offset| {
                 let answer = kept.get(below).filter(|(at, _)| *at == offset);
                 let is_right = |(_, ms): &(i64, i64)| *ms >= timestamp && found_ms == Some(*ms);
@@ -164,6 +180,27 @@ impl TimestampChecker<'_> {
             compared += 1;
         }
         Ok(compared)
+    }
+
+    /// The requests to delete records of this log whose outcome nobody was told.
+    fn uncertain_deletions(&self) -> Vec<UncertainDeletion> {
+        let mut open = BTreeMap::new();
+        for (place, entry) in self.tables.history.iter().enumerate() {
+            match &entry.what {
+                HistoryEvent::Ask {
+                    op,
+                    operation: Operation::DeleteRecords { name, partition, before },
+                } if name == topic_name(self.log.topic) && *partition == self.log.partition => {
+                    let before = if *before < 0 { i64::MAX } else { *before };
+                    open.insert((&entry.process, *op), UncertainDeletion { place, before });
+                }
+                HistoryEvent::Answered { op, .. } | HistoryEvent::Denied { op, .. } => {
+                    open.remove(&(&entry.process, *op));
+                }
+                _ => {}
+            }
+        }
+        open.into_values().collect()
     }
 
     /// Offsets and times of the records that were there from when they were stored to the end.
@@ -227,6 +264,19 @@ mod tests {
     fn a_search_need_not_see_what_was_deleted() {
         let retained = sent_to(HistoryBuilder::expecting(|expected| expected.retention = true));
         retained.listed(5, Some(2), Some(20)).log_from(2, &[3]).passes();
+    }
+
+    #[test]
+    fn a_search_may_pass_over_what_an_unanswered_deletion_has_named() {
+        let asked = |before| {
+            let story = sent_to(HistoryBuilder::expecting(|topic| topic.records_deleted = true));
+            story.ask("a", Operation::DeleteRecords { name: "t".to_string(), partition: 0, before })
+        };
+        let searched = |story: HistoryBuilder| story.listed(5, Some(2), Some(20)).log(&[1, 2, 3]);
+
+        searched(asked(2)).passes();
+        searched(asked(1)).breaks(IndexMatchesLog);
+        searched(asked(2).denied("a", 1)).breaks(IndexMatchesLog);
     }
 
     fn stamped(ms: i64) -> impl FnOnce(&mut HistoryEvent) {
