@@ -40,7 +40,7 @@ const MARKER_BYTES_MAX: usize = 1 << 10;
 
 #[derive(Default)]
 pub(super) struct Held {
-    /// By the id of the copy.
+    /// The partitions with waiting commits, by their ids in the copy.
     partitions: BTreeMap<TopicIdPartition, Partition>,
     bytes: usize,
     bytes_max: usize,

@@ -26,7 +26,7 @@ const TOKEN_KEPT_MS: i64 = 30_000;
 const LOGINS_MAX: usize = 4096;
 
 pub(crate) struct HeaderLogins {
-    /// By the hash of the header.
+    /// The users whose logins were checked, by the hash of their header.
     kept: Mutex<BTreeMap<Vec<u8>, User>>,
     waiting: Budget,
     attempts: Budget,

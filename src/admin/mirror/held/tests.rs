@@ -13,7 +13,7 @@ const CREDITS: TopicIdPartition = (TopicId([2; 16]), 0);
 #[derive(Clone, Copy)]
 enum Entry {
     Records(i64),
-    /// With its timestamp.
+    /// A commit, with its timestamp.
     Commit(i64, i64),
     /// A commit that raises the epoch, with its timestamp.
     RaisingCommit(i64, i64),
