@@ -16,8 +16,6 @@ OPTIONS = {
     "transaction.state.log.num.partitions": 2,
     "group.initial.rebalance.delay.ms": 0,
     "log.cleaner.backoff.ms": 100,
-    # Release 0.1.0 compacts only what is before the last checkpoint.
-    "log.flush.offset.checkpoint.interval.ms": 1000,
 }
 
 
