@@ -133,7 +133,7 @@ pub(super) async fn scan_segment(
             break misplaced;
         }
         if batch::may_have_flipped_offset(known, &batch, end)
-            && following_offset(&mut scanner, &batch, next).await? < Some(batch.next_offset())
+            && !is_gap_confirmed(&mut scanner, known, base, &batch, next).await?
         {
             break Some(batch::unexpected_offset(&batch, end));
         }
@@ -164,6 +164,38 @@ pub(super) async fn scan_segment(
     segment.index = entry.index;
     segment.index.add_time();
     Ok(segment)
+}
+
+/// Whether what follows the batch at the scanner's position shows that its offset is right. `base` is
+/// that of its segment, and `next` that of the following one.
+///
+/// A batch that the scan is going to cut confirms nothing. The next opening would not find it, and
+/// would cut a batch that this opening has reported as durable.
+async fn is_gap_confirmed<F: File>(
+    scanner: &mut BatchScanner<F>,
+    known: &LogFacts,
+    base: Offset,
+    batch: &BatchHeader,
+    next: Option<Offset>,
+) -> io::Result<bool> {
+    let position = scanner.at();
+    let end = batch.next_offset();
+    scanner.skip(batch);
+
+    let is_confirmed = match scanner.header().await? {
+        Step::Batch(following) => {
+            out_of_place(&following, base, end).is_none()
+                && batch::lost_batches(known, &following, end).is_none()
+                && following.leader_epoch() >= batch.leader_epoch()
+                && (batch::was_synced(known, &following)
+                    || scanner.verify(&following).await?.is_ok())
+        }
+        Step::End => next >= Some(end),
+        Step::Invalid(_) => false,
+    };
+    scanner.seek(position);
+
+    Ok(is_confirmed)
 }
 
 /// Where the log goes on after the batch at the scanner's position. `next` is the base of the
