@@ -66,7 +66,9 @@ async fn rewrite(golden: &Golden, partition: &str, config: LogConfig) -> tempfil
         log.on_flushed(end);
     }
     let checkpoint = log.begin_close(false).unwrap().unwrap();
-    checkpoint::write_checkpoints(&DynEnv::new(env), dir.path(), &mut vec![checkpoint]).await.unwrap();
+    checkpoint::write_checkpoints(&DynEnv::new(env), dir.path(), &mut vec![checkpoint])
+        .await
+        .unwrap();
     dir
 }
 
