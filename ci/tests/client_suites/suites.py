@@ -82,6 +82,8 @@ class Librdkafka:
     IN_PARTS = ("0081-admin", "0113-cooperative_rebalance")
     # With group.protocol=consumer, this part now and then meets the client's races that docs/clients.md describes.
     RACING_PART = "0113-cooperative_rebalance::u_multiple_subscription_changes"
+    # This test configures TLS, and the library is built without OpenSSL.
+    NEEDS_OPENSSL = "0064-interceptors"
 
     def __init__(self, protocol):
         self.protocol = protocol
@@ -110,6 +112,7 @@ class Librdkafka:
             functions = re.findall(r"^(?:static )?void\s+(\w+)\((.*?)^}", text, re.M | re.S)
             tests += [f"{file.stem}::{name}" for name, body in functions if re.search(r"SUB_TEST(_QUICK)?\(", body)]
 
+        tests.remove(self.NEEDS_OPENSSL)
         if self.protocol == "consumer":
             tests.remove(self.RACING_PART)
         return tests
@@ -119,11 +122,13 @@ class Librdkafka:
         options.write_text(f"bootstrap.servers={broker.address}\ntest.timeout.multiplier=3\n")
         part = test.partition("::")[2]
         succeeded, printed = execute(
-            ["./test-runner", "-L", "-p1", "-V", "4.4.0", *([] if part else ["-Q"])],
+            ["./test-runner", "-L", "-p1", *([] if part else ["-Q"])],
             self.source / "tests",
             LD_LIBRARY_PATH="../src:../src-cpp",
             RDKAFKA_TEST_CONF=options,
             TEST_CONSUMER_GROUP_PROTOCOL=self.protocol,
+            # With the flag -V in place of this variable, the runner frees its argument and aborts at its end.
+            TEST_KAFKA_VERSION="4.4.0",
             KAFKA_PATH=WORK,
             BROKERS=broker.address,
             TESTS=test[:4],
