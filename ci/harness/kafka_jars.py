@@ -17,7 +17,7 @@ TOOLS = {
     "client-metrics": "ClientMetricsCommand",
     "cluster": "ClusterTool",
     "delegation-tokens": "DelegationTokenCommand",
-    "configs": "kafka.admin.ConfigCommand",
+    "configs": "ConfigCommand",
     "console-consumer": "consumer.ConsoleConsumer",
     "console-producer": "ConsoleProducer",
     "console-share-consumer": "consumer.ConsoleShareConsumer",

@@ -1,4 +1,4 @@
-<!-- Flink's streaming runtime with its connector for Kafka. -->
+<!-- Flink's streaming runtime with its connector for Kafka. The connector holds the runtime at 2.2. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>ottla.ci</groupId>

@@ -1,4 +1,4 @@
-<!-- Kafka Connect's worker and Debezium's JDBC sink. -->
+<!-- Kafka Connect's worker and Debezium's JDBC sink. Maven did not resolve the sink's later releases with all their dependencies. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>ottla.ci</groupId>

@@ -1,4 +1,4 @@
-<!-- Storm with its local cluster and its spout and bolt for Kafka. -->
+<!-- Storm with its local cluster and its spout and bolt for Kafka. Maven found no storm-kafka-client for Storm 3.2. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>ottla.ci</groupId>
