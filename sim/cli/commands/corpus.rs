@@ -197,7 +197,7 @@ mod tests {
         let json = |plan: &Plan| serde_json::to_string(&case(plan.clone())).unwrap();
         assert!(parse(&json(&plan)).is_ok_and(|(_, read)| read == plan));
         let older = json(&Plan { format: 0, ..plan.clone() });
-        assert!(parse(&older).is_err_and(|error| error.contains("format 0")));
+        assert!(parse(&older).is_err_and(|error| error.contains("`format` is 0")));
         let silent = json(&plan).replace("\"bug\"", "\"gub\"");
         assert!(parse(&silent).is_err());
     }

@@ -7,7 +7,6 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use ottla_base::env::disk::File;
-use ottla_base::env::erased::DynEnv;
 use ottla_base::types::{Offset, ProducerId};
 use ottla_protocol::records::batch::Batch;
 use ottla_sim_world::prng::Prng;

@@ -244,7 +244,7 @@ mod tests {
     use super::*;
     use crate::weave::all_changes;
 
-    const SOURCE: &str = "const A: u8 = 1;\nfn f() -> u8 { A }\nfn g() { f(); }\n";
+    const SOURCE: &str = "const A: u8 = 1;\nfn f() -> u8 { A }\nfn g() { f(); }\nfn h() { g(); }\n";
 
     fn version(number: u32, from: &str, to: &str) -> Version {
         Version { number, functions: Functions::of(SOURCE.replace(from, to)).unwrap() }
@@ -273,7 +273,7 @@ mod tests {
     fn generated_changes_stay_in_the_version_without_a_planted_bug() {
         let changes = all_changes(SOURCE);
         let base = weave(SOURCE, &changes.iter().collect::<Vec<_>>());
-        let bug = version(FIRST_NUMBER, "{ A }", "{ 7 }");
+        let bug = version(FIRST_NUMBER, "f(); }", "}");
         let woven = Functions::of(SOURCE.to_string()).unwrap().woven(&[bug], &base);
         syn::parse_file(&woven.text).unwrap();
         assert_eq!((woven.places.len(), changes.len() > 1), (base.places.len() + 1, true));

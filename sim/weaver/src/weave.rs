@@ -159,7 +159,7 @@ mod tests {
         let woven = weave(SOURCE, &chosen.iter().collect::<Vec<_>>());
         syn::parse_file(&woven.text).unwrap();
 
-        let (number, at) = woven.places[1].clone();
+        let (number, at) = woven.places[0].clone();
         assert!(woven.text[at.clone()].contains(&format!("is({number})")));
         let file = BTreeMap::from([("src/a.rs".to_string(), woven)]);
         let middle = at.start + 3..at.start + 4;
