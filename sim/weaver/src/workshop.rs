@@ -228,7 +228,7 @@ impl Workshop {
             Goal::Programs => cargo.args(["--profile", "sim", "-p", BROKER]),
             Goal::Tests => cargo
                 .args(["--profile", "sim", "-p", "ottla-sim*", "-p", "ottla-weaver"])
-                .args(["--config", "sim/cargo-test.toml"]),
+                .args(["--config", "sim/cargo-test.toml", "--no-fail-fast"]),
         };
 
         // The simulator alone leaves these out, and would not share its build with the broker.
