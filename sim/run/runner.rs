@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -20,10 +19,10 @@ use ottla_sim_check::mirror::MirrorChecker;
 use ottla_sim_check::state::StateChecker;
 use ottla_sim_invariants::{Invariant, Kind, Violation};
 use ottla_sim_plan::fault::{Class, Fault, PlannedFault};
-use ottla_sim_plan::{DATA_DIR, LastKill, Plan, SECOND_DIR, bounds, library, queue};
+use ottla_sim_plan::{LastKill, Plan, bounds, library, queue};
 use ottla_sim_workload::transact::copies;
 use ottla_sim_workload::{Role, Workload};
-use ottla_sim_world::disk::{NodeDisk, files_below};
+use ottla_sim_world::disk::NodeDisk;
 use ottla_sim_world::history::{Entry, HistoryEvent};
 use ottla_sim_world::prng::{Prng, Subsystem};
 use ottla_sim_world::trace;

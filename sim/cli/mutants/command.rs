@@ -18,8 +18,8 @@ use super::planted::{Planted, open_workshop};
 use super::table::{Row, Summary};
 use super::trial::{self, Alarm, Effort, Trial};
 use super::{Mutant, Outcome, Share, Verdict, kept, list, share_of};
+use crate::commands::in_parallel;
 use crate::commands::process::Program;
-use crate::commands::{batch, in_parallel};
 
 /// Somebody's words are wrong: a patch, a name, an option.
 const MISUSED: i32 = 2;
